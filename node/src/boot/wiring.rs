@@ -12,12 +12,12 @@ use std::sync::{Arc, OnceLock};
 
 use adapters::ActorOwners;
 use anyhow::Context;
+use callboard_actors::PartitionOwners;
 use callboard_actors::host::LeftoverActors;
 use callboard_actors::owner::StoreHandover;
-use callboard_actors::{PartitionOwners, peer_requests};
 use callboard_api::{BuildingBlocks, NodeContext, app_inventory, statistics};
-use callboard_app::caller::INGRESS_APP;
-use callboard_backup::{capture, continuous_backup};
+use callboard_app::caller::{INGRESS_APP};
+use callboard_backup::{continuous_backup};
 use callboard_base::tasks::TaskKind;
 use callboard_cluster::join::JoinMode;
 use callboard_cluster::joined_node::JoinedNode;
@@ -28,7 +28,7 @@ use callboard_invoke::ServiceInvoker;
 use callboard_invoke::headers::CallerMachine;
 use callboard_invoke::remote::{AppService, RemoteApps};
 use callboard_invoke::services::ServiceDirectory;
-use callboard_network::queries::NodeQueryHandlers;
+use callboard_network::peer::PeerHandlers;
 use callboard_pubsub_server::alias_resolver::{AliasCache, AliasResolver};
 use callboard_pubsub_server::broker::Broker;
 use callboard_pubsub_server::subscriber::Subscriber;
@@ -36,8 +36,8 @@ use callboard_pubsub_server::subscriber_sync::{self, PublishedOffers};
 use callboard_registry_server::{ServiceRegistry, restore_watch};
 use callboard_stores::configuration::inventory as configuration_stores;
 use callboard_workflow_core::keys::WorkflowApp;
+use callboard_workflow_server::InstanceTelemetry;
 use callboard_workflow_server::workers::Workers;
-use callboard_workflow_server::{InstanceTelemetry, access};
 
 /// A node that serves the other nodes, until its tasks are stopped.
 pub struct WiredNode {
@@ -111,44 +111,31 @@ fn start_parts(
         &config.metrics,
     );
 
-    // 2. The handlers for the requests and queries of other nodes.
-    let handlers = counts.handlers();
-    let handlers = peer_requests::serve(
+    // 2. The handlers for the calls of other nodes.
+    let handlers = counts.serve_peers(PeerHandlers::new());
+    let handlers = actors.serve_peers(handlers, host_service, actor_gossip.hosts.clone());
+    let handlers = registry.serve_peers(handlers);
+    let handlers = continuous_backup::serve_peers(handlers, joined.groups(), backup.clone());
+    let handlers = subscriber_sync::serve_peers(broker.serve_peers(handlers), &offers);
+    let handlers = alias_cache.serve_peers(handlers, config.namespace.clone());
+    let handlers = telemetry.serve_peers(workers.serve_peers(handlers));
+    let handlers = configuration_stores::register_handlers(
         handlers,
-        host_service,
-        actor_gossip.hosts.clone(),
-        actors.clone(),
-    );
-    let handlers = registry.add_peer_handlers(handlers);
-    let handlers = capture::serve(handlers, joined.groups());
-    let handlers = broker.register_handlers(handlers);
-    let handlers = workers.register_peer_handlers(handlers);
-
-    let queries = subscriber_sync::register_handler(NodeQueryHandlers::default(), &offers);
-    let queries = alias_cache.register_handler(queries, config.namespace.clone());
-    let queries = configuration_stores::register_handlers(
-        queries,
         resources.clone(),
         config.namespace.clone(),
     );
-    let queries = continuous_backup::add_handler(queries, backup.clone());
-    let queries = app_inventory::register_handlers(
-        queries,
+    let handlers = app_inventory::register_handlers(
+        handlers,
         config.clone(),
         resources.clone(),
         started_subscriber.clone(),
     );
-    let queries = statistics::register_handlers(queries, app.stats());
-    let queries = actors.register_live_call_handlers(queries);
-    let queries = telemetry.register_handler(workers.register_query_handlers(queries));
-    let queries = access::register_handler(queries, config.clone(), resources.clone());
-    let queries =
-        pod_cache
-            .clone()
-            .register_handlers(queries, config.secrets.kubernetes.clone(), tasks);
+    let handlers = statistics::register_handlers(handlers, app.stats());
+    let kubernetes = config.secrets.kubernetes.clone();
+    let handlers = pod_cache.clone().serve_peers(handlers, kubernetes, tasks);
 
     // 3. The node accepts links, and gossips. From here on, other nodes rely on it.
-    let member = starting.serve(handlers, queries)?;
+    let member = starting.serve(handlers)?;
 
     // 4. The parts and tasks that follow the cluster.
     pod_cache.connect(member.gossip.view());

@@ -318,7 +318,7 @@ impl ClusterSource {
 
     /// Requests a page from a node. Gives up as soon as gossip reports the node down, because the
     /// driver's next cut waits for this page.
-    async fn fetch_page<R: PeerRequest>(
+    async fn fetch_page<R: PeerRequest<Self>>(
         &self,
         node: NodeId,
         request: &R,
@@ -476,8 +476,15 @@ fn decode_mark(mark: &wire::CutMark) -> (PartitionId, LeaderMark) {
     )
 }
 
+callboard_network::declare_calls! {
+    for ClusterSource;
+    BackupCut: wire::CutStep => wire::CutMarks, PeerFailure, RunToCompletion;
+    BackupScan: wire::BackupScan => wire::BackupRows, PeerFailure, CancelWithCaller;
+    BackupChanges: wire::BackupChanges => wire::BackupCommands, PeerFailure, CancelWithCaller;
+}
+
 /// Adds the requests that the [`ClusterSource`] of any node sends to the replicas of this one.
-pub fn serve(handlers: PeerHandlers, groups: &Groups) -> PeerHandlers {
+pub(crate) fn serve(handlers: PeerHandlers, groups: &Groups) -> PeerHandlers {
     handlers
         .serve(groups, handle_cut_step)
         .serve(groups, handle_scan)

@@ -21,8 +21,10 @@ use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use callboard_config::BackupConfig;
-use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
-use callboard_telemetry::metrics::computed;
+use callboard_network::queries::{NodeQueryClient};
+use callboard_telemetry::metrics::{computed};
+use callboard_network::peer::{PeerHandlers};
+use callboard_raft::{Groups};
 use callboard_types::{ClusterId, NodeId, Timestamp};
 use callboard_util::Instant;
 use prometheus::proto::MetricFamily;
@@ -30,7 +32,7 @@ use prometheus::proto::MetricType::GAUGE;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
-use crate::capture::ClusterSource;
+use crate::capture::{self, ClusterSource};
 use crate::driver::{self, DriverProgress};
 use crate::source::BackupSource;
 use crate::{BackupKey, BackupStore, BackupUrl};
@@ -58,10 +60,9 @@ const WARN_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug, Serialize, Deserialize)]
 pub struct BackupStatusQuery;
 
-impl NodeQuery for BackupStatusQuery {
-    const NAME: &'static str = "backup";
-    /// The report, or `None` if the node makes no backups.
-    type Response = Option<BackupReport>;
+callboard_network::declare_calls! {
+    // The report, or `None` if the node makes no backups.
+    "backup": BackupStatusQuery => Option<BackupReport>;
 }
 
 /// The backups to one URL, as one node knows them.
@@ -449,12 +450,14 @@ fn elect_driver(reports: &BTreeMap<NodeId, BackupReport>) -> Option<NodeId> {
         .map(|(node, _)| *node)
 }
 
-/// Registers this node's handler for [`BackupStatusQuery`].
-pub fn add_handler(
-    handlers: NodeQueryHandlers,
+/// Registers this node's handlers for [`BackupStatusQuery`], and for reads of its replicas.
+pub fn serve_peers(
+    handlers: PeerHandlers,
+    groups: &Groups,
     backup: Option<ContinuousBackup>,
-) -> NodeQueryHandlers {
-    handlers.on(move |_: BackupStatusQuery| backup.as_ref().map(ContinuousBackup::report))
+) -> PeerHandlers {
+    capture::serve(handlers, groups)
+        .serve_query(move |_: BackupStatusQuery| backup.as_ref().map(ContinuousBackup::report))
 }
 
 /// Collects the reports of all nodes that have `--backup-to` and respond within a second.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`gossip`] | which nodes are alive, and what each of them offers now |
 //! | [`peer`] | links to other nodes: calls with a response, and whether a failed call may have had an effect |
+//! | [`declare_calls!`] | the identity, request and response of a call, in the crate that serves it |
 //! | [`protocol`] | the latest protocol that this node offers |
 //! | [`foreign`] | whether another cluster of this name sends to this node's address |
 //! | [`mtls`] | the certificates of links, and join tokens |
@@ -51,6 +52,7 @@
 //!   compressed headers for them (`peer/http2.rs`;
 //!   `node/platform/http/src/server/header_guard.rs`).
 
+mod declarations;
 pub mod digest_cache;
 pub mod foreign;
 pub mod gossip;

@@ -10,7 +10,7 @@ use callboard_proto::calls::ActorError;
 use callboard_types::NodeId;
 use futures_util::future::BoxFuture;
 
-use crate::peer::{Kind, PeerError, PeerRequest, decode_response};
+use crate::peer::{Kind, PeerError, PeerRequest, decode_response, encode_request};
 
 pub use crate::peer::MAX_BODY;
 
@@ -68,13 +68,14 @@ impl dyn NodeClient {
     /// # Errors
     ///
     /// Any [`LinkError`]. A response that cannot be decoded counts as `Lost`.
-    pub fn request<'a, R: PeerRequest>(
+    pub fn request<'a, R: PeerRequest<L>, L>(
         &'a self,
         to: NodeId,
         request: &R,
         limit: Duration,
-    ) -> impl Future<Output = Result<R::Response, LinkError>> + use<'a, R> {
-        let sent = self.send(to, R::KIND, request.to_body(), limit);
-        async move { decode_response::<R>(sent.await?).map_err(LinkError::from) }
+    ) -> impl Future<Output = Result<R::Response, LinkError>> + use<'a, R, L> {
+        let (kind, body) = encode_request::<R, L>(request);
+        let sent = self.send(to, kind, body, limit);
+        async move { decode_response::<R, L>(sent.await?).map_err(LinkError::from) }
     }
 }

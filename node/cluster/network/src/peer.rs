@@ -91,10 +91,11 @@ use hello::GenerationSeen;
 pub use hello::{NodeIdentity, PeerId};
 pub use http2::MAX_HEADER_LIST_BYTES;
 use link::PeerLink;
-pub(crate) use messages::decode_response;
 pub use messages::{
-    CallCancellation, PeerBody, PeerRefusal, PeerRequest, StoredBody, UndecodableBody,
+    BodyCodec, CallCancellation, JsonBodies, PeerCallId, PeerRefusal, PeerRequest, ProtobufBodies,
+    StoredBody, UndecodableBody,
 };
+pub(crate) use messages::{decode_response, encode_request, split_header};
 pub use offset::ClockOffset;
 pub use paths::LinkRoute;
 use processes::LinkedProcesses;
@@ -221,16 +222,14 @@ impl NodeLinks {
     /// # Errors
     ///
     /// As [`NodeLinks::call`]. A response that cannot be decoded counts as `Lost`.
-    pub async fn request<R: PeerRequest>(
+    pub async fn request<R: PeerRequest<L>, L>(
         &self,
         to: NodeId,
         request: &R,
         limit: Duration,
     ) -> Result<R::Response, PeerError> {
-        decode_response::<R>(
-            self.call(to, PeerLane::Calls, R::KIND, request.to_body(), limit)
-                .await?,
-        )
+        let (kind, body) = encode_request::<R, L>(request);
+        decode_response::<R, L>(self.call(to, PeerLane::Calls, kind, body, limit).await?)
     }
 
     /// Sends a request to the node at `address`: see [`NodeLinks::call_address`].
@@ -238,16 +237,15 @@ impl NodeLinks {
     /// # Errors
     ///
     /// As [`NodeLinks::request`].
-    pub async fn request_at_address<R: PeerRequest>(
+    pub async fn request_at_address<R: PeerRequest<L>, L>(
         &self,
         address: &str,
         request: &R,
         limit: Duration,
     ) -> Result<R::Response, PeerError> {
-        let (_, body) = self
-            .call_address(address, R::KIND, request.to_body(), limit)
-            .await?;
-        decode_response::<R>(body)
+        let (kind, body) = encode_request::<R, L>(request);
+        let (_, body) = self.call_address(address, kind, body, limit).await?;
+        decode_response::<R, L>(body)
     }
 
     /// Calls another node and waits for its response, at most for `timeout`.

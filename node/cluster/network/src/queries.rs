@@ -1,10 +1,9 @@
 //! Queries nodes for their in-memory state, such as statistics and running calls, and gathers the
 //! responses.
 //!
-//! A query and its response are serde types, and travel as JSON. Give a field that is added later
-//! `#[serde(default)]`, because the nodes of a cluster may run two versions. A node is unresponsive
-//! if it is down, does not respond in time, or does not know the query. A query never fails: the
-//! caller displays what it has, and lists the unresponsive nodes.
+//! A query is a [`PeerRequest`] with a name. A node is unresponsive if it is down, does not respond
+//! in time, or does not know the query. A query never fails: the caller displays what it has, and
+//! lists the unresponsive nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,13 +17,11 @@ use callboard_types::{NodeId, Timestamp};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use crate::meta::MetaClient;
 use crate::node_client::NodeClient;
-use crate::peer::{Kind, PeerCall, PeerFailure, PeerHandlers};
+use crate::peer::{Kind, PeerRequest, decode_response, encode_request, split_header};
 
 /// How long a node has for its response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,13 +32,8 @@ const MAX_CONCURRENT_QUERIES: usize = 256;
 /// The maximum number of shared stores whose holder is remembered.
 const MAX_HOLDERS: usize = 4_096;
 
-/// A query that one node sends to others.
-pub trait NodeQuery: Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// Selects the handler. It has no line break, and never changes.
-    const NAME: &'static str;
-    /// The response of one node. Its handler must limit its size.
-    type Response: Serialize + DeserializeOwned + Send + 'static;
-}
+/// A node, with its encoded response unless it is unresponsive.
+type NodeOutcome = (NodeId, Option<Bytes>);
 
 /// The result of a query to all nodes.
 #[derive(Debug)]
@@ -81,32 +73,16 @@ impl NodeQueryClient {
     }
 
     /// Queries all nodes that are registered or up, and this one.
-    pub async fn query_all<Q: NodeQuery>(&self, query: &Q) -> GatheredResponses<Q::Response> {
-        let view = self.view.borrow().clone();
-        let mut nodes: BTreeSet<NodeId> = self.meta.state().nodes.keys().copied().collect();
-        nodes.extend(
-            view.nodes()
-                .filter(|report| report.presence != NodePresence::Down)
-                .map(|report| report.node),
-        );
-        nodes.insert(self.node);
-
-        let body = encode(query);
-        let requests: Vec<_> = nodes
-            .into_iter()
-            .map(|node| self.send::<Q::Response>(node, body.clone()))
-            .collect();
-        let results: BoxFuture<'static, Vec<_>> = Box::pin(
-            stream::iter(requests)
-                .buffer_unordered(MAX_CONCURRENT_QUERIES)
-                .collect::<Vec<_>>(),
-        );
+    pub async fn query_all<Q: PeerRequest>(&self, query: &Q) -> GatheredResponses<Q::Response> {
+        let (kind, body) = encode_request::<Q, ()>(query);
+        let results = self.send_to_all(kind, &body).await;
 
         let mut gathered = GatheredResponses {
             responses: BTreeMap::new(),
             unresponsive: BTreeSet::new(),
         };
-        for (node, response) in results.await {
+        for (node, response) in results {
+            let response = response.and_then(|body| decode_response::<Q, ()>(body).ok());
             if let Some(response) = response {
                 gathered.responses.insert(node, response);
             } else {
@@ -117,8 +93,9 @@ impl NodeQueryClient {
     }
 
     /// Queries one node, which may be this one. Returns `None` if it is unresponsive.
-    pub async fn query<Q: NodeQuery>(&self, node: NodeId, query: &Q) -> Option<Q::Response> {
-        self.send::<Q::Response>(node, encode(query)).await.1
+    pub async fn query<Q: PeerRequest>(&self, node: NodeId, query: &Q) -> Option<Q::Response> {
+        let (kind, body) = encode_request::<Q, ()>(query);
+        decode_response::<Q, ()>(self.send(node, kind, body).await.1?).ok()
     }
 
     /// Returns the running nodes that may belong to an app: those that report it, and registered
@@ -181,14 +158,32 @@ impl NodeQueryClient {
             .all(|node| uptime(node) > Some(DISCOVERY_TIMEOUT))
     }
 
+    fn send_to_all(&self, kind: Kind, body: &Bytes) -> BoxFuture<'static, Vec<NodeOutcome>> {
+        let view = self.view.borrow().clone();
+        let mut nodes: BTreeSet<NodeId> = self.meta.state().nodes.keys().copied().collect();
+        nodes.extend(
+            view.nodes()
+                .filter(|report| report.presence != NodePresence::Down)
+                .map(|report| report.node),
+        );
+        nodes.insert(self.node);
+
+        let requests: Vec<_> = nodes
+            .into_iter()
+            .map(|node| self.send(node, kind, body.clone()))
+            .collect();
+        Box::pin(
+            stream::iter(requests)
+                .buffer_unordered(MAX_CONCURRENT_QUERIES)
+                .collect::<Vec<_>>(),
+        )
+    }
+
     /// Sends an encoded query to one node.
     ///
     /// A node that gossip reports as down is skipped. Otherwise a dead node would delay every
     /// response.
-    fn send<A>(&self, node: NodeId, body: Bytes) -> BoxFuture<'static, (NodeId, Option<A>)>
-    where
-        A: DeserializeOwned + Send + 'static,
-    {
+    fn send(&self, node: NodeId, kind: Kind, body: Bytes) -> BoxFuture<'static, NodeOutcome> {
         let presence = self.view.borrow().node(node).map(|report| report.presence);
         let is_down = node != self.node
             && presence.map_or_else(
@@ -203,17 +198,13 @@ impl NodeQueryClient {
                 return (node, None);
             }
 
-            let response = links
-                .send(node, Kind::Question, body, RESPONSE_TIMEOUT)
-                .await;
-            let decoded = response
-                .ok()
-                .and_then(|json| serde_json::from_slice::<(Option<u64>, A)>(&json).ok());
-            let Some((holder, response)) = decoded else {
+            let Ok(response) = links.send(node, kind, body, RESPONSE_TIMEOUT).await else {
                 return (node, None);
             };
 
-            if let Some(holder) = holder {
+            if kind == Kind::Question
+                && let Ok(holder) = split_header(&response).0.parse::<u64>()
+            {
                 let mut holders = holders.lock();
                 if holders.len() >= MAX_HOLDERS {
                     holders.clear();
@@ -247,100 +238,4 @@ pub fn distinct_name(state: &MetaState, node: NodeId) -> Option<String> {
         subject.address.clone()
     };
     Some(format!("{}@{suffix}", subject.name))
-}
-
-/// Takes a query as JSON, and the holder. Returns the holder and the response as JSON.
-type JsonHandler = Box<dyn Fn(&[u8], Option<u64>) -> serde_json::Result<Vec<u8>> + Send + Sync>;
-
-/// The handlers for the queries that this node serves.
-#[derive(Default)]
-pub struct NodeQueryHandlers {
-    by_name: BTreeMap<&'static str, JsonHandler>,
-}
-
-impl NodeQueryHandlers {
-    /// Registers the handler for a query. `handle` must be quick: it must not wait for other tasks
-    /// or read content from disk.
-    #[must_use]
-    pub fn on<Q: NodeQuery>(
-        mut self,
-        handle: impl Fn(Q) -> Q::Response + Send + Sync + 'static,
-    ) -> Self {
-        let handler = move |json: &[u8], holder: Option<u64>| -> serde_json::Result<Vec<u8>> {
-            serde_json::to_vec(&(holder, handle(serde_json::from_slice::<Q>(json)?)))
-        };
-        self.by_name.insert(Q::NAME, Box::new(handler));
-        self
-    }
-
-    /// Adds the queries to the handlers of a node. If the node is a shared store, `holder` names
-    /// the other node of its process.
-    pub fn serve(
-        self,
-        handlers: PeerHandlers,
-        holder: impl Fn() -> Option<NodeId> + Send + Sync + 'static,
-    ) -> PeerHandlers {
-        let queries = Arc::new(self);
-        handlers.on_cancellable(Kind::Question, move |call: PeerCall| {
-            let queries = queries.clone();
-            let holder = holder();
-            async move {
-                // The first poll runs on the task of the link, and other calls wait for it.
-                tokio::task::yield_now().await;
-                queries
-                    .dispatch(&call.body, holder)
-                    .map_err(PeerFailure::rejected)
-            }
-        })
-    }
-
-    fn dispatch(&self, body: &[u8], holder: Option<NodeId>) -> Result<Bytes, String> {
-        let text = std::str::from_utf8(body).map_err(|error| error.to_string())?;
-        let (name, json) = text.split_once('\n').unwrap_or((text, ""));
-        let handler = self
-            .by_name
-            .get(name)
-            .ok_or("this node does not know the question")?;
-
-        handler(json.as_bytes(), holder.map(|node| node.0))
-            .map(Bytes::from)
-            .map_err(|error| error.to_string())
-    }
-}
-
-/// Encodes a query as its name on the first line, followed by its JSON.
-fn encode<Q: NodeQuery>(query: &Q) -> Bytes {
-    format!(
-        "{}\n{}",
-        Q::NAME,
-        serde_json::to_string(query).unwrap_or_default()
-    )
-    .into()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[derive(Serialize, serde::Deserialize)]
-    struct Double(u32);
-
-    impl NodeQuery for Double {
-        const NAME: &'static str = "double";
-        type Response = u32;
-    }
-
-    #[test]
-    fn a_node_answers_only_questions_that_it_knows_and_can_read() {
-        let handlers = NodeQueryHandlers::default().on(|Double(number): Double| number * 2);
-        assert_eq!(
-            handlers
-                .dispatch(&encode(&Double(21)), Some(NodeId(7)))
-                .unwrap(),
-            "[7,42]"
-        );
-        for body in [&b"half\n21"[..], b"double\n\"21\"", b"double", b"", b"\xff"] {
-            assert!(handlers.dispatch(body, None).is_err(), "{body:?}");
-        }
-    }
 }

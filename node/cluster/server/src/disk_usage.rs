@@ -1,6 +1,6 @@
 //! The query for a node's disk usage, which is measured only on request.
 
-use callboard_network::queries::{NodeQuery, NodeQueryHandlers};
+use callboard_network::peer::PeerHandlers;
 use callboard_os::disk_space::{directory_size, free_bytes};
 use serde::{Deserialize, Serialize};
 
@@ -11,10 +11,7 @@ use crate::joined_node::JoinedNode;
 #[derive(Debug, Serialize, Deserialize)]
 pub struct DiskUsageQuery;
 
-impl NodeQuery for DiskUsageQuery {
-    const NAME: &'static str = "disk-usage";
-    type Response = DiskUsage;
-}
+callboard_network::declare_calls! { "disk-usage": DiskUsageQuery => DiskUsage; }
 
 /// The disk usage of a data directory.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -27,9 +24,9 @@ pub struct DiskUsage {
 
 /// Registers this node's handler for the query. Like the metrics, it reads the sizes of the files,
 /// and none of their content.
-pub(crate) fn serve(handlers: NodeQueryHandlers, joined: &JoinedNode) -> NodeQueryHandlers {
+pub(crate) fn serve(handlers: PeerHandlers, joined: &JoinedNode) -> PeerHandlers {
     let dir = joined.local.dir.clone();
-    handlers.on(move |_: DiskUsageQuery| DiskUsage {
+    handlers.serve_query(move |_: DiskUsageQuery| DiskUsage {
         data_bytes: directory_size(&dir.join(STORE)),
         free_bytes: free_bytes(&dir).map(|(free, _)| free),
     })

@@ -17,7 +17,7 @@ use callboard_machine::meta::{NodeRecord, StoredRole};
 use callboard_network::gossip::{AnnouncedPhase, GossipHandle};
 use callboard_network::known_cluster::ClusterUpdates;
 use callboard_network::peer::PeerHandlers;
-use callboard_network::queries::{NodeQueryClient, NodeQueryHandlers};
+use callboard_network::queries::NodeQueryClient;
 use callboard_os::disk_space::DiskMonitor;
 use callboard_os::listeners::PeerListeners;
 use callboard_storage::StateDb;
@@ -126,17 +126,13 @@ impl StartingMember {
         }
     }
 
-    /// Starts gossip, and begins to serve other nodes. `handlers` and `query_handlers` are those of
-    /// the node's other parts.
+    /// Starts gossip, and begins to serve other nodes. `handlers` are those of the node's other
+    /// parts.
     ///
     /// # Errors
     ///
     /// The tokens of operators cannot be written, or a socket cannot be used.
-    pub fn serve(
-        self,
-        handlers: PeerHandlers,
-        query_handlers: NodeQueryHandlers,
-    ) -> anyhow::Result<ClusterMember> {
+    pub fn serve(self, handlers: PeerHandlers) -> anyhow::Result<ClusterMember> {
         let Self {
             joined,
             clock,
@@ -164,12 +160,12 @@ impl StartingMember {
             gossip: gossip.clone(),
         };
         let first_seen = ProblemsFirstSeen::default();
-        let query_handlers = first_seen.serve(disk_usage::serve(query_handlers, &joined));
+        let handlers = first_seen.serve(disk_usage::serve(handlers, &joined));
         let handlers =
             handlers::serve_groups(handlers, &joined).serve(&reporter, handlers::handle_report);
         let handlers = handlers.serve_from(&gossip, GossipHandle::handle_gateway_call);
-        let handlers =
-            query_handlers.serve(participant.serve(handlers), store_holder_lookup(&joined));
+        let handlers = participant.serve(handlers);
+        handlers.set_holder(store_holder_lookup(&joined));
         accept_links(&joined, listeners.links, handlers, bootstrap_handlers)?;
 
         let view = gossip.view();

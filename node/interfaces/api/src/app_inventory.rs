@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use callboard_admin::apps::{AppComponentLine, AppSubscriptionLine};
 use callboard_config::{Config, WITHOUT_APP};
 use callboard_dapr::pubsub::subscription::TopicSubscription;
-use callboard_network::queries::{NodeQuery, NodeQueryHandlers};
+use callboard_network::peer::PeerHandlers;
 use callboard_pubsub_server::subscriber::Subscriber;
 use callboard_resources::{LiveResources, Resources};
 use callboard_util::human::ellipsize;
@@ -26,19 +26,13 @@ const MAX_TEXT_CHARS: usize = 400;
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AppNameQuery;
 
-impl NodeQuery for AppNameQuery {
-    const NAME: &'static str = "app-name";
-    type Response = Option<[String; 2]>;
-}
+callboard_network::declare_calls! { "app-name": AppNameQuery => Option<[String; 2]>; }
 
 /// A query for the inventory of the app with this id. Nodes of other apps respond with `None`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AppInventoryQuery(pub String);
 
-impl NodeQuery for AppInventoryQuery {
-    const NAME: &'static str = "app-inventory";
-    type Response = Option<AppInventory>;
-}
+callboard_network::declare_calls! { "app-inventory": AppInventoryQuery => Option<AppInventory>; }
 
 /// The Components and subscriptions of one app instance. Its lines name no nodes.
 #[derive(Serialize, Deserialize)]
@@ -51,16 +45,16 @@ pub(crate) struct AppInventory {
 /// Registers this node's handlers for both queries. They respond even before `subscriber` has
 /// started.
 pub fn register_handlers(
-    handlers: NodeQueryHandlers,
+    handlers: PeerHandlers,
     config: Arc<Config>,
     resources: Arc<LiveResources>,
     subscriber: Arc<OnceLock<Subscriber>>,
-) -> NodeQueryHandlers {
+) -> PeerHandlers {
     let names =
         (config.app_id != WITHOUT_APP).then(|| [config.app_id.clone(), config.namespace.clone()]);
-    let handlers = handlers.on(move |_: AppNameQuery| names.clone());
+    let handlers = handlers.serve_query(move |_: AppNameQuery| names.clone());
 
-    handlers.on(
+    handlers.serve_query(
         move |AppInventoryQuery(app_id): AppInventoryQuery| -> Option<AppInventory> {
             let resources = resources.current();
             let subscriptions = subscriber

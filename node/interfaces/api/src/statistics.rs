@@ -9,7 +9,8 @@ use std::time::Duration;
 use callboard_actors::live_calls::RunningDeliveriesQuery;
 use callboard_base::tasks::Tasks;
 use callboard_network::meta::MetaClient;
-use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
+use callboard_network::peer::PeerHandlers;
+use callboard_network::queries::NodeQueryClient;
 use callboard_telemetry::stats::{
     CallStats, CalleeKind, ReportedCall, ReportedCounts, ReportedSteps, ReportedTurn, TraceNotice,
 };
@@ -56,10 +57,7 @@ pub struct CallCountsQuery {
     pub seconds: u64,
 }
 
-impl NodeQuery for CallCountsQuery {
-    const NAME: &'static str = "counts";
-    type Response = ReportedCounts;
-}
+callboard_network::declare_calls! { "counts": CallCountsQuery => ReportedCounts; }
 
 /// Requests the last turns of an actor. Its owner may have changed, so any node may have some.
 #[derive(Debug, Serialize, Deserialize)]
@@ -72,10 +70,7 @@ pub struct LastTurnsQuery {
     pub id: String,
 }
 
-impl NodeQuery for LastTurnsQuery {
-    const NAME: &'static str = "last-turns";
-    type Response = Vec<ReportedTurn>;
-}
+callboard_network::declare_calls! { "last-turns": LastTurnsQuery => Vec<ReportedTurn>; }
 
 /// Requests the slow and failed calls that came in at a node.
 #[derive(Debug, Serialize, Deserialize)]
@@ -84,10 +79,7 @@ pub struct NotableCallsQuery {
     pub filter: CalleeFilter,
 }
 
-impl NodeQuery for NotableCallsQuery {
-    const NAME: &'static str = "notable-calls";
-    type Response = Vec<ReportedCall>;
-}
+callboard_network::declare_calls! { "notable-calls": NotableCallsQuery => Vec<ReportedCall>; }
 
 /// Requests the steps of traces.
 #[derive(Debug, Serialize, Deserialize)]
@@ -96,10 +88,7 @@ pub struct TraceStepsQuery {
     pub traces: Vec<u128>,
 }
 
-impl NodeQuery for TraceStepsQuery {
-    const NAME: &'static str = "steps";
-    type Response = ReportedSteps;
-}
+callboard_network::declare_calls! { "steps": TraceStepsQuery => ReportedSteps; }
 
 /// Asks a node to keep its steps of traces.
 #[derive(Debug, Serialize, Deserialize)]
@@ -107,18 +96,15 @@ struct KeepTracesQuery {
     notices: Vec<TraceNotice>,
 }
 
-impl NodeQuery for KeepTracesQuery {
-    const NAME: &'static str = "keep-traces";
-    type Response = ();
-}
+callboard_network::declare_calls! { "keep-traces": KeepTracesQuery => (); }
 
 /// Registers this node's handlers for the statistics queries.
-pub fn register_handlers(handlers: NodeQueryHandlers, stats: &CallStats) -> NodeQueryHandlers {
+pub fn register_handlers(handlers: PeerHandlers, stats: &CallStats) -> PeerHandlers {
     // Each handler owns a clone.
     let [counts, turns, notable, steps, retention, running] = [(); 6].map(|()| stats.clone());
 
     handlers
-        .on(
+        .serve_query(
             move |CallCountsQuery { filter, seconds }: CallCountsQuery| {
                 counts.counts(seconds, |name| {
                     filter.matches(
@@ -128,28 +114,28 @@ pub fn register_handlers(handlers: NodeQueryHandlers, stats: &CallStats) -> Node
                 })
             },
         )
-        .on(move |query: LastTurnsQuery| -> Vec<ReportedTurn> {
+        .serve_query(move |query: LastTurnsQuery| -> Vec<ReportedTurn> {
             let key = |namespace: &String| {
                 ActorKey::new(namespace.as_str(), &*query.actor_type, &*query.id)
             };
             let actors = query.namespaces.iter().take(MAX_QUERY_ITEMS).map(key);
             actors.flat_map(|actor| turns.last_turns(&actor)).collect()
         })
-        .on(move |NotableCallsQuery { filter }: NotableCallsQuery| {
+        .serve_query(move |NotableCallsQuery { filter }: NotableCallsQuery| {
             let mut calls = notable.notable_calls();
             calls.retain(|call| filter.matches(&call.namespace, Some(call.callee.as_str())));
             calls
         })
-        .on(move |TraceStepsQuery { mut traces }: TraceStepsQuery| {
+        .serve_query(move |TraceStepsQuery { mut traces }: TraceStepsQuery| {
             traces.truncate(MAX_QUERY_ITEMS);
             steps.steps(&traces)
         })
-        .on(
+        .serve_query(
             move |RunningDeliveriesQuery { limit }: RunningDeliveriesQuery| {
                 running.running_deliveries(limit)
             },
         )
-        .on(move |KeepTracesQuery { notices }: KeepTracesQuery| retention.keep(&notices))
+        .serve_query(move |KeepTracesQuery { notices }: KeepTracesQuery| retention.keep(&notices))
 }
 
 /// Notifies all nodes which traces to keep, until the tasks stop.

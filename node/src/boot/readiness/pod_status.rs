@@ -16,7 +16,7 @@ use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_cluster_core::view::{ClusterView, NodePresence, ViewRole};
 use callboard_config::secrets::KubernetesAccess;
-use callboard_network::queries::{NodeQuery, NodeQueryHandlers};
+use callboard_network::peer::PeerHandlers;
 use callboard_resources::kubernetes_api;
 use callboard_types::NodeId;
 use callboard_util::Instant;
@@ -45,10 +45,7 @@ struct PodReadinessQuery {
     name: String,
 }
 
-impl NodeQuery for PodReadinessQuery {
-    const NAME: &'static str = "pod-readiness";
-    type Response = PodReadiness;
-}
+callboard_network::declare_calls! { "pod-readiness": PodReadinessQuery => PodReadiness; }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum PodReadiness {
@@ -125,14 +122,14 @@ struct CachedPod {
 impl PodCache {
     /// Registers the handler for readiness queries, and starts to refresh the cache. `access` is
     /// `None` outside Kubernetes.
-    pub fn register_handlers(
+    pub fn serve_peers(
         self: Arc<Self>,
-        handlers: NodeQueryHandlers,
+        handlers: PeerHandlers,
         access: Option<KubernetesAccess>,
         tasks: &Tasks,
-    ) -> NodeQueryHandlers {
+    ) -> PeerHandlers {
         let Some(access) = access else {
-            return handlers.on(|_: PodReadinessQuery| PodReadiness::Unreadable {
+            return handlers.serve_query(|_: PodReadinessQuery| PodReadiness::Unreadable {
                 reason: "it runs in no pod".to_owned(),
             });
         };
@@ -143,7 +140,7 @@ impl PodCache {
         tasks.spawn(TaskKind::Service, "pod-status", async move {
             refreshing.await;
         });
-        handlers.on(move |pod: PodReadinessQuery| self.get(pod))
+        handlers.serve_query(move |pod: PodReadinessQuery| self.get(pod))
     }
 
     /// Supplies the members whose pods may be read. Until then, each query is pending.

@@ -186,7 +186,7 @@ pub mod owner;
 mod owner_cache;
 mod ownership_proof;
 mod partition_owners;
-pub mod peer_requests;
+mod peer_requests;
 pub mod protocol;
 mod router;
 mod runtime;

@@ -10,8 +10,9 @@ use std::time::Duration;
 use callboard_actors_core::deadlock::{self, LiveCall, WaitCycle};
 use callboard_actors_core::mailbox::ActivationSummary;
 use callboard_base::clock;
-use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
-use callboard_telemetry::stats::ReportedDeliveries;
+use callboard_network::queries::{NodeQueryClient};
+use callboard_telemetry::stats::{ReportedDeliveries};
+use callboard_network::peer::{PeerHandlers};
 use callboard_types::{ActorKey, NodeId};
 use callboard_util::Instant;
 use futures_util::future::join_all;
@@ -39,9 +40,8 @@ pub struct RunningDeliveriesQuery {
     pub limit: usize,
 }
 
-impl NodeQuery for RunningDeliveriesQuery {
-    const NAME: &'static str = "running-deliveries";
-    type Response = ReportedDeliveries;
+callboard_network::declare_calls! {
+    "running-deliveries": RunningDeliveriesQuery => ReportedDeliveries;
 }
 
 /// The calls of all nodes, and the cycles among them.
@@ -117,10 +117,7 @@ struct CallsResponse {
     waiting: usize,
 }
 
-impl NodeQuery for LiveCallsQuery {
-    const NAME: &'static str = "calls";
-    type Response = CallsResponse;
-}
+callboard_network::declare_calls! { "calls": LiveCallsQuery => CallsResponse; }
 
 /// A query for active actors, in the order of their positions: partition, then slot.
 #[derive(Debug, Serialize, Deserialize)]
@@ -148,10 +145,7 @@ pub struct ActivationsResponse {
     pub active: usize,
 }
 
-impl NodeQuery for LiveActivationsQuery {
-    const NAME: &'static str = "activations";
-    type Response = ActivationsResponse;
-}
+callboard_network::declare_calls! { "activations": LiveActivationsQuery => ActivationsResponse; }
 
 /// An active actor, as its owner sees it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -189,10 +183,7 @@ pub struct LiveActorResponse {
     pub timers: Vec<(String, String, Option<Duration>)>,
 }
 
-impl NodeQuery for LiveActorQuery {
-    const NAME: &'static str = "actor";
-    type Response = LiveActorResponse;
-}
+callboard_network::declare_calls! { "actor": LiveActorQuery => LiveActorResponse; }
 
 /// Handles the queries on this node.
 #[derive(Clone)]
@@ -204,13 +195,13 @@ pub(crate) struct LiveCallReporter {
 }
 
 impl LiveCallReporter {
-    pub fn serve(self, handlers: NodeQueryHandlers) -> NodeQueryHandlers {
+    pub fn serve(self, handlers: PeerHandlers) -> PeerHandlers {
         let for_calls = self.clone();
         let for_activations = self.clone();
         handlers
-            .on(move |query: LiveCallsQuery| for_calls.calls(query.least))
-            .on(move |query: LiveActivationsQuery| for_activations.activations(&query))
-            .on(move |query: LiveActorQuery| self.actor(&query))
+            .serve_query(move |query: LiveCallsQuery| for_calls.calls(query.least))
+            .serve_query(move |query: LiveActivationsQuery| for_activations.activations(&query))
+            .serve_query(move |query: LiveActorQuery| self.actor(&query))
     }
 
     /// The partitions whose lease this node holds. The calls of any other one may have moved on.

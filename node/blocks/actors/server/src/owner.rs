@@ -99,7 +99,7 @@ pub use handed_turns::HandedTurns;
 pub use partition_owner::PartitionOwner;
 pub use reminder_shares::ReminderShares;
 pub use services::{
-    EpochService, FiringOutcome, OwnedEpoch, OwnerService, OwnerServices, ServiceFiring,
+    EpochCalls, EpochService, FiringOutcome, OwnedEpoch, OwnerService, OwnerServices, ServiceFiring,
 };
 pub use state::OwnerState;
 pub use turn_commits::is_success;

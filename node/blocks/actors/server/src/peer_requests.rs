@@ -1,4 +1,4 @@
-//! Handles the requests that other nodes send to this node's owners and to its host.
+//! Declares and handles the requests that other nodes send to this node's owners and to its host.
 
 use std::sync::Arc;
 
@@ -13,29 +13,51 @@ use crate::owner::{HandedTurns, PartitionOwner};
 use crate::protocol::{HostLeaseEnd, convert_handover, failure};
 use crate::runtime::Actors;
 
-/// Registers the handlers that actor calls need: for requests to owners, and for requests of owners
-/// to their hosts.
-pub fn serve(
-    handlers: PeerHandlers,
-    host: HostService,
-    hosts: HostClient,
-    actors: Actors,
-) -> PeerHandlers {
-    let host = Arc::new(host);
-    actors
-        .register_peer_handlers(handlers)
-        .serve_from(&host, HostService::dispatch)
-        .serve(&host, HostService::deactivate)
-        .serve(&host, HostService::run_job)
-        .serve_from(&host, HostService::retoken)
-        .serve(&host, HostService::wait_quiet)
-        .serve(&host, handle_hosted_query)
-        .serve(&(actors.clone(), host.clone()), handle_handover_offer)
-        .serve(&(actors.clone(), host.clone()), handle_handover_notice)
-        .serve(actors.owners().handed_turns(), handle_await_turn)
-        .serve(actors.owners().handed_turns(), handle_turn_verdict)
-        .serve_from(&(actors.clone(), host), handle_seal)
-        .serve_from(&(actors.clone(), hosts), handle_ping)
+callboard_network::declare_calls! {
+    for Actors;
+    // To the owner of a partition.
+    ActorRequest: wire::ActorRequest => wire::ActorResponse, wire::ActorError, CancelWithCaller;
+    Scan: wire::Scan => wire::Scanned, wire::ActorError, CancelWithCaller;
+    Prove: wire::Prove => wire::Nothing, wire::ActorError, CancelWithCaller;
+    Load: wire::Load => wire::Loaded, wire::ActorError, CancelWithCaller;
+    HostPing: wire::Ping => wire::Pong, PeerFailure, RunToCompletion;
+    // Between one owner of a partition and the next. The cluster declares `HandoverOffer`.
+    Handover: wire::HandoverNotice => wire::Nothing, PeerFailure, RunToCompletion;
+    AwaitTurn: wire::AwaitTurn => wire::TurnOutcome, PeerFailure, CancelWithCaller;
+    TurnVerdict: wire::TurnVerdict => wire::Nothing, PeerFailure, RunToCompletion;
+    // To a host. If a turn or a job fails, the failure contains an `ActorError`.
+    Dispatch: wire::Dispatch => wire::AppResponse, PeerFailure, CancelWithCaller;
+    RunJob: wire::RunJob => wire::AppResponse, PeerFailure, CancelWithCaller;
+    Deactivate: wire::Deactivate => wire::Deactivated, PeerFailure, RunToCompletion;
+    Seal: wire::Seal => wire::SealReport, PeerFailure, RunToCompletion;
+    Retoken: wire::Retoken => wire::Retokened, PeerFailure, RunToCompletion;
+    Quiet: wire::Quiet => wire::Nothing, PeerFailure, CancelWithCaller;
+    Hosted: wire::HostedQuery => wire::Hosted, PeerFailure, RunToCompletion;
+}
+
+impl Actors {
+    /// Registers the handlers for requests to owners, and for requests of owners to their hosts.
+    pub fn serve_peers(
+        &self,
+        handlers: PeerHandlers,
+        host: HostService,
+        hosts: HostClient,
+    ) -> PeerHandlers {
+        let host = Arc::new(host);
+        self.serve_owner_requests(handlers)
+            .serve_from(&host, HostService::dispatch)
+            .serve(&host, HostService::deactivate)
+            .serve(&host, HostService::run_job)
+            .serve_from(&host, HostService::retoken)
+            .serve(&host, HostService::wait_quiet)
+            .serve(&host, handle_hosted_query)
+            .serve(&(self.clone(), host.clone()), handle_handover_offer)
+            .serve(&(self.clone(), host.clone()), handle_handover_notice)
+            .serve(self.owners().handed_turns(), handle_await_turn)
+            .serve(self.owners().handed_turns(), handle_turn_verdict)
+            .serve_from(&(self.clone(), host), handle_seal)
+            .serve_from(&(self.clone(), hosts), handle_ping)
+    }
 }
 
 async fn handle_hosted_query(

@@ -111,11 +111,11 @@ pub enum ActorRequest {
 /// A request to an [`EpochService`](crate::owner::EpochService).
 #[derive(Debug, Clone)]
 pub struct ServiceRequest {
-    /// The name under which the service was added.
+    /// The name of the call.
     pub service: Cow<'static, str>,
     /// The range of the partition whose owner handles the request, unless it has split.
     pub range: HashRange,
-    /// The request, in a format that only the service knows.
+    /// The encoded request.
     pub body: Bytes,
     /// Whether the router may send the request again after its response was lost.
     pub is_idempotent: bool,

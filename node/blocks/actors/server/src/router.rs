@@ -611,7 +611,7 @@ impl ActorRouter {
     }
 
     /// Sends a request about a whole partition to another node, without retries.
-    pub(crate) async fn send_to_owner<R: PeerRequest>(
+    pub(crate) async fn send_to_owner<R: PeerRequest<L>, L>(
         &self,
         node: NodeId,
         partition: PartitionId,

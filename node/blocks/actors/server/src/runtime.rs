@@ -23,8 +23,8 @@ use callboard_machine::partition::{
 };
 use callboard_network::meta::MetaClient;
 use callboard_network::node_client::NodeClient;
-use callboard_network::peer::PeerHandlers;
-use callboard_network::queries::{NodeQueryClient, NodeQueryHandlers};
+use callboard_network::peer::{BodyCodec, PeerHandlers, PeerRequest};
+use callboard_network::queries::NodeQueryClient;
 use callboard_os::discovery::LocalNodes;
 use callboard_raft::{ActorRow, DueCursor, Groups, StateRow};
 use callboard_telemetry::metrics::Metrics;
@@ -230,18 +230,6 @@ impl Actors {
         self.inner.router.wait_for_owners(timeout).await;
     }
 
-    /// Registers this node's handlers for the queries of [`live_calls`](crate::live_calls).
-    pub fn register_live_call_handlers(&self, handlers: NodeQueryHandlers) -> NodeQueryHandlers {
-        let router = &self.inner.router;
-        let host = self.inner.host.clone();
-        LiveCallReporter {
-            owners: router.owners.clone(),
-            host,
-            partitions: router.partitions.clone(),
-        }
-        .serve(handlers)
-    }
-
     /// Starts the task that logs slow calls and breaks deadlocks.
     pub fn watch_calls(&self, queries: NodeQueryClient) {
         let ActorRouter {
@@ -369,31 +357,57 @@ impl Actors {
     }
 }
 
+/// Encodes a request once, and returns a function that addresses it to the owner of a range.
+fn encode_service_request<R: PeerRequest<L>, L>(
+    request: R,
+    is_idempotent: bool,
+) -> impl Fn(HashRange) -> ServiceRequest + Send + Sync {
+    let body = <R::Codec as BodyCodec<R>>::encode(&request);
+    move |range| ServiceRequest {
+        service: R::ID.name().into(),
+        range,
+        body: body.clone(),
+        is_idempotent,
+    }
+}
+
+fn decode_service_response<R: PeerRequest<L>, L>(body: Bytes) -> Result<R::Response, Error> {
+    <R::Codec as BodyCodec<R::Response>>::decode(body)
+        .map_err(|_| OwnerError::Unknown("the owner's answer cannot be read".into()).into())
+}
+
 /// Work of other crates at the owners of partitions.
 impl Actors {
     /// Runs the service in all epochs of this node, also in those that have begun. The caller must
     /// keep the service: after it is dropped, it begins in no further epoch.
-    pub fn add_service<S: OwnerService + 'static>(&self, name: &'static str, service: &Arc<S>) {
+    pub fn add_service<S: OwnerService + 'static>(&self, service: &Arc<S>) {
         let service = Arc::<S>::downgrade(service);
-        self.inner.services.add(name, service);
+        self.inner.services.add(service);
     }
 
     /// Sends a request to the service at the owner of each wanted range, and returns their
-    /// responses in no order.
+    /// responses in no order. Only an idempotent request is sent again after a lost response.
     ///
     /// # Errors
     ///
     /// [`Error::Owner`] with the error of a service, or if no owner with that service responds in
     /// time. The other owners may have responded.
-    pub async fn call_services(
+    pub async fn call_services<R: PeerRequest<L, Refusal = OwnerError>, L>(
         &self,
         is_wanted: impl Fn(HashRange) -> bool,
-        request: impl Fn(HashRange) -> ServiceRequest,
-    ) -> Result<Vec<Bytes>, Error> {
-        self.inner
+        request: R,
+        is_idempotent: bool,
+    ) -> Result<Vec<R::Response>, Error> {
+        let for_range = encode_service_request::<R, L>(request, is_idempotent);
+        let responses = self
+            .inner
             .router
-            .query_ranges(is_wanted, |range| self.call_service(request(range)))
-            .await
+            .query_ranges(is_wanted, |range| self.call_service(for_range(range)))
+            .await?;
+        responses
+            .into_iter()
+            .map(decode_service_response::<R, L>)
+            .collect()
     }
 
     /// Sends a request to the service at the owner of `key`, also if its partition splits
@@ -403,25 +417,19 @@ impl Actors {
     ///
     /// [`Error::Owner`] with the error of the service, or if no owner with that service responds in
     /// time.
-    pub async fn call_service_for_key(
+    pub async fn call_service_for_key<R: PeerRequest<L, Refusal = OwnerError>, L>(
         &self,
         key: &ActorKey,
-        service: &'static str,
-        body: Bytes,
+        request: R,
         is_idempotent: bool,
-    ) -> Result<Bytes, Error> {
+    ) -> Result<R::Response, Error> {
+        let for_range = encode_service_request::<R, L>(request, is_idempotent);
         loop {
             let range = self.partitions().map().range_for(key);
-            let request = ServiceRequest {
-                service: service.into(),
-                range,
-                body: body.clone(),
-                is_idempotent,
-            };
-            match self.call_service(request).await {
+            match self.call_service(for_range(range)).await {
                 Err(Error::Owner(OwnerError::NotServing(_)))
                     if self.partitions().has_split(range) => {}
-                response => return response,
+                response => return decode_service_response::<R, L>(response?),
             }
         }
     }
@@ -1051,9 +1059,15 @@ impl Actors {
 /// Requests of other nodes.
 impl Actors {
     /// Registers the handlers for other nodes' requests to this node's owners: forwarded requests,
-    /// rows, and proofs of ownership.
-    pub fn register_peer_handlers(&self, handlers: PeerHandlers) -> PeerHandlers {
-        handlers
+    /// rows, proofs of ownership, and the queries of [`live_calls`](crate::live_calls).
+    pub(crate) fn serve_owner_requests(&self, handlers: PeerHandlers) -> PeerHandlers {
+        let reporter = LiveCallReporter {
+            owners: self.inner.router.owners.clone(),
+            host: self.inner.host.clone(),
+            partitions: self.inner.router.partitions.clone(),
+        };
+        reporter
+            .serve(handlers)
             .serve(&self.inner.router, ActorRouter::handle_forwarded)
             .serve(&self.inner.gatherer, RowGatherer::handle_scan)
             .serve(&self.loader(), BatchLoader::handle_load)

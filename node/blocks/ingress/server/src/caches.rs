@@ -13,22 +13,19 @@ mod writer;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use callboard_actors::Actors;
-use callboard_actors::protocol::ServiceRequest;
+use callboard_actors::owner::Error as OwnerError;
 use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_ingress_core::cache::{
     CacheEntryId, CacheError, CacheRemoval, CacheRow, CacheWrite, EncodedCacheValue,
 };
-use serde::de::DeserializeOwned;
+use callboard_network::peer::PeerRequest;
 
-use self::owner::{CacheBucket, CacheRequest, CacheService};
-use self::removals::AgedRemovals;
+use self::owner::{CacheBucket, CacheService, ChangeCache, ListCacheRemovals};
 use self::writer::CacheChange;
 use super::memory::FlowMemory;
 
-const SERVICE: &str = "ingress-cache";
 /// How long a flow waits for a change. Meanwhile another node can take over the partition.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between polls for removals.
@@ -51,7 +48,7 @@ impl FlowCaches {
         let service = Arc::new(CacheService {
             actors: actors.clone(),
         });
-        actors.add_service(SERVICE, &service);
+        actors.add_service(&service);
         Self {
             memory: FlowMemory::default(),
             actors,
@@ -81,7 +78,7 @@ impl FlowCaches {
         let outcome: Result<(), CacheError> = self
             .call_owner(
                 environment,
-                CacheRequest::Change(CacheChange::Write(write)),
+                ChangeCache(self.bucket(environment), CacheChange::Write(write)),
                 CHANGE_TIMEOUT,
             )
             .await?;
@@ -101,7 +98,7 @@ impl FlowCaches {
             .remove_older(vec![(removal.clone(), Duration::ZERO)]);
         self.call_owner(
             environment,
-            CacheRequest::Change(CacheChange::Remove(removal)),
+            ChangeCache(self.bucket(environment), CacheChange::Remove(removal)),
             CHANGE_TIMEOUT,
         )
         .await?
@@ -116,12 +113,10 @@ impl FlowCaches {
 
             let poll_started = clock::monotonic();
             if !self.memory.is_empty() {
-                let request = CacheRequest::Removals {
+                let request = ListCacheRemovals {
                     max_age: poll_started.saturating_since(synced_until) + POLL_TIMEOUT,
                 };
-                let Ok(removals) = self
-                    .call_owner::<AgedRemovals>(&environment(), request, POLL_TIMEOUT)
-                    .await
+                let Ok(removals) = self.call_owner(&environment(), request, POLL_TIMEOUT).await
                 else {
                     continue;
                 };
@@ -131,34 +126,24 @@ impl FlowCaches {
         }
     }
 
-    /// Sends a request to the owner of the environment's bucket, and decodes its response.
-    async fn call_owner<A: DeserializeOwned>(
+    /// Sends a request to the owner of the environment's bucket.
+    async fn call_owner<R: PeerRequest<Refusal = OwnerError>>(
         &self,
         environment: &str,
-        request: CacheRequest,
+        request: R,
         timeout: Duration,
-    ) -> Result<A, CacheError> {
-        let bucket = self.bucket(environment);
-        let key = bucket.actor_key();
-        let body = Bytes::from(serde_json::to_vec(&(bucket, request)).map_err(unavailable)?);
-        let request = |range| ServiceRequest {
-            service: SERVICE.into(),
-            range,
-            body: body.clone(),
-            is_idempotent: true,
-        };
-
+    ) -> Result<R::Response, CacheError> {
+        let key = self.bucket(environment).actor_key();
         let call = Box::pin(
             self.actors
-                .call_services(|range| range.contains(&key), request),
+                .call_services(|range| range.contains(&key), request, true),
         );
         let responses = tokio::time::timeout(timeout, call)
             .await
             .map_err(unavailable)?
             .map_err(unavailable)?;
 
-        serde_json::from_slice(responses.first().ok_or(CacheError::Unavailable)?)
-            .map_err(unavailable)
+        responses.into_iter().next().ok_or(CacheError::Unavailable)
     }
 
     fn bucket(&self, environment: &str) -> CacheBucket {

@@ -105,6 +105,11 @@ impl SharedQuotas {
     }
 }
 
+callboard_network::declare_calls! {
+    for QuotaCounts;
+    IngressQuota: wire::QuotaCall => wire::QuotaResult, PeerFailure, RunToCompletion;
+}
+
 impl QuotaCounts {
     /// Creates empty counters. `links` reach the nodes that count other keys.
     pub fn new(links: Arc<dyn NodeClient>) -> Self {
@@ -114,9 +119,9 @@ impl QuotaCounts {
         }
     }
 
-    /// Returns the handlers for quota calls from other nodes.
-    pub fn handlers(&self) -> PeerHandlers {
-        PeerHandlers::new().serve(self, Self::handle)
+    /// Registers the handler for quota calls from other nodes.
+    pub fn serve_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
+        handlers.serve(self, Self::handle)
     }
 
     /// Counts a request as the owner of its key.

@@ -15,7 +15,8 @@ use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::Config;
 use callboard_dapr::pubsub::aliases::AliasTable;
 use callboard_dapr::pubsub::component::PubsubComponent;
-use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
+use callboard_network::peer::PeerHandlers;
+use callboard_network::queries::NodeQueryClient;
 use callboard_resources::LiveResources;
 use callboard_types::PartitionId;
 use futures_util::FutureExt;
@@ -43,10 +44,7 @@ enum AliasNotice {
     Restored,
 }
 
-impl NodeQuery for AliasNotice {
-    const NAME: &'static str = "pubsub-aliases";
-    type Response = ();
-}
+callboard_network::declare_calls! { "pubsub-aliases": AliasNotice => (); }
 
 /// A node's cache of its alias table. It exists before the [`AliasResolver`], because other nodes
 /// invalidate it.
@@ -84,13 +82,13 @@ impl CachedAliases {
 
 impl AliasCache {
     /// Adds the handler for the notices of other nodes. `namespace` is that of this node.
-    pub fn register_handler(
+    pub fn serve_peers(
         self: &Arc<Self>,
-        handlers: NodeQueryHandlers,
+        handlers: PeerHandlers,
         namespace: String,
-    ) -> NodeQueryHandlers {
+    ) -> PeerHandlers {
         let cache = self.clone();
-        handlers.on(move |notice: AliasNotice| {
+        handlers.serve_query(move |notice: AliasNotice| {
             if matches!(&notice, AliasNotice::Changed(changed) if *changed != namespace) {
                 return;
             }

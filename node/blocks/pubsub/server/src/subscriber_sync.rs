@@ -14,7 +14,8 @@ use callboard_cluster_core::view::NodePresence;
 use callboard_machine::partition::topic::NodeRun;
 use callboard_network::digest_cache::{DigestCache, DigestResponse};
 use callboard_network::gossip::GossipHandle;
-use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
+use callboard_network::peer::PeerHandlers;
+use callboard_network::queries::NodeQueryClient;
 use callboard_pubsub_core::registration::GroupSettings;
 use callboard_pubsub_core::shard::directory::{SubscriberDirectory, SubscriberOffer};
 use callboard_pubsub_core::shard::retention::MIN_WATCH_TIME;
@@ -42,21 +43,16 @@ const MAX_CONCURRENT_REGISTRATIONS: usize = 32;
 #[derive(Debug, Serialize, Deserialize)]
 struct OffersQuery;
 
-impl NodeQuery for OffersQuery {
-    const NAME: &'static str = "subscriber-offers";
-    type Response = Vec<SubscriberOffer>;
-}
+callboard_network::declare_calls! { "subscriber-offers": OffersQuery => Vec<SubscriberOffer>; }
 
 /// The offers of this node whose groups are registered.
 pub type PublishedOffers = watch::Sender<Vec<SubscriberOffer>>;
 
 /// Adds the handler that returns this node's offers.
-pub fn register_handler(
-    handlers: NodeQueryHandlers,
-    published: &PublishedOffers,
-) -> NodeQueryHandlers {
+pub fn serve_peers(handlers: PeerHandlers, published: &PublishedOffers) -> PeerHandlers {
     let published = published.subscribe();
-    handlers.on(move |_: OffersQuery| -> Vec<SubscriberOffer> { published.borrow().clone() })
+    handlers
+        .serve_query(move |_: OffersQuery| -> Vec<SubscriberOffer> { published.borrow().clone() })
 }
 
 /// Exchanges subscriber offers between this node and the cluster.
@@ -74,7 +70,7 @@ pub struct SubscriberSync {
     /// Decides which of them the app may have.
     pub claims: GroupClaims,
     /// This node's published offers. It must be the channel that was passed to
-    /// [`register_handler`].
+    /// [`serve_peers`].
     pub published: PublishedOffers,
 }
 

@@ -1,4 +1,4 @@
-//! Handles the requests of other nodes.
+//! Declares and handles the requests of other nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +25,14 @@ use crate::wire::{decode_request, encode_response};
 const MAX_RESPONSE: usize = MAX_BODY - (64 << 10);
 /// The maximum wait that a follower may request.
 const MAX_WAIT: Duration = Duration::from_secs(10);
+
+callboard_network::declare_calls! {
+    for RegistryContext;
+    Registry: wire::RegistryCall => wire::RegistryResult, PeerFailure, RunToCompletion;
+    RegistryFollow: wire::RegistryFollow => StoredBody<RegistryUpdate>, PeerFailure,
+        CancelWithCaller;
+    RegistryRead: wire::RegistryRead => wire::RegistryRows, PeerFailure, RunToCompletion;
+}
 
 /// Serves the registry requests of other nodes.
 #[derive(Clone)]

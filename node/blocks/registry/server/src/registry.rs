@@ -380,7 +380,7 @@ impl ServiceRegistry {
     }
 
     /// Registers the handlers for other nodes: for requests to the leader, and for reading rows.
-    pub fn add_peer_handlers(&self, handlers: PeerHandlers) -> PeerHandlers {
+    pub fn serve_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
         handlers
             .serve(&self.peers, RegistryPeerService::handle_call)
             .serve(&self.peers, RegistryPeerService::handle_follow)

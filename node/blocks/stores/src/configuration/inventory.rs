@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use callboard_network::queries::{NodeQuery, NodeQueryHandlers};
+use callboard_network::peer::PeerHandlers;
 use callboard_resources::LiveResources;
 use serde::{Deserialize, Serialize};
 
@@ -14,9 +14,8 @@ const MAX_STORES: usize = 100;
 #[derive(Debug, Serialize, Deserialize)]
 pub struct DefinedStoresQuery;
 
-impl NodeQuery for DefinedStoresQuery {
-    const NAME: &'static str = "configuration-stores";
-    type Response = Vec<DefinedStore>;
+callboard_network::declare_calls! {
+    "configuration-stores": DefinedStoresQuery => Vec<DefinedStore>;
 }
 
 /// A configuration store in the resource files of a node.
@@ -33,11 +32,11 @@ pub struct DefinedStore {
 
 /// Registers this node's handler for the query. `namespace` is the namespace of its app.
 pub fn register_handlers(
-    handlers: NodeQueryHandlers,
+    handlers: PeerHandlers,
     resources: Arc<LiveResources>,
     namespace: String,
-) -> NodeQueryHandlers {
-    handlers.on(move |_: DefinedStoresQuery| -> Vec<DefinedStore> {
+) -> PeerHandlers {
+    handlers.serve_query(move |_: DefinedStoresQuery| -> Vec<DefinedStore> {
         let mut defined = Vec::new();
         for store in resources.current().configurations.iter().take(MAX_STORES) {
             defined.push(DefinedStore {

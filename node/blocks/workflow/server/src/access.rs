@@ -7,7 +7,8 @@
 use std::sync::Arc;
 
 use callboard_config::Config;
-use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
+use callboard_network::peer::PeerHandlers;
+use callboard_network::queries::NodeQueryClient;
 use callboard_policy::workflow::{ACCESS_DENIED, WorkflowOperation};
 use callboard_resources::LiveResources;
 use callboard_util::human::ellipsize;
@@ -50,10 +51,7 @@ struct WorkflowAccessQuery {
     name: String,
 }
 
-impl NodeQuery for WorkflowAccessQuery {
-    const NAME: &'static str = "workflow-access";
-    type Response = Option<bool>;
-}
+callboard_network::declare_calls! { "workflow-access": WorkflowAccessQuery => Option<bool>; }
 
 impl WorkflowAccess {
     /// Creates a checker. The queried nodes must have called [`register_handler`].
@@ -100,12 +98,12 @@ impl WorkflowAccess {
 }
 
 /// Adds the handler that decides access queries for this node's app.
-pub fn register_handler(
-    handlers: NodeQueryHandlers,
+pub(crate) fn register_handler(
+    handlers: PeerHandlers,
     config: Arc<Config>,
     resources: Arc<LiveResources>,
-) -> NodeQueryHandlers {
-    handlers.on(move |query: WorkflowAccessQuery| {
+) -> PeerHandlers {
+    handlers.serve_query(move |query: WorkflowAccessQuery| {
         let WorkflowAccessQuery {
             namespace,
             app,

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use callboard_actors::Actors;
-use callboard_actors::owner::Error as OwnerError;
 use callboard_policy::workflow::WorkflowOperation;
 use callboard_proto::taskhub::{OrchestrationStatus, WorkflowState};
 use callboard_workflow_core::description::{InstanceDescription, WaitReason};
@@ -20,13 +19,10 @@ use callboard_workflow_core::requests::{
 };
 use callboard_workflow_core::rows::InstanceRows;
 use futures_util::future::{BoxFuture, join_all, try_join_all};
-use prost::Message;
 
 use crate::access::{AccessRefusal, WorkflowAccess};
 use crate::error::Error;
-use crate::protocol::{
-    InstanceCall, InstanceReply, SERVICE, WorkflowOwnerRequest, WorkflowStateRead,
-};
+use crate::protocol::{InstanceCall, InstanceReply, WorkflowOwnerRequest, WorkflowStateRead};
 
 /// How many instances of a tree are read or purged concurrently.
 const MAX_CONCURRENT_VISITS: usize = 16;
@@ -312,25 +308,17 @@ impl InstanceClient {
                     if matches!(change.operation, Some(InstanceOperation::Purge(_)))
             );
             let [namespace, app, id] = [&key.namespace, &key.app, &key.id].map(ToString::to_string);
-            let body = InstanceCall {
+            let call = InstanceCall {
                 namespace,
                 app,
                 id,
                 request: Some(request),
-            }
-            .encode_to_vec();
-
-            let response = self
-                .0
-                .call_service_for_key(&key.actor(), SERVICE, body.into(), !is_purge)
-                .await?;
-
-            let unreadable = |_| {
-                Error::Actors(
-                    OwnerError::Unknown("the owner's answer cannot be read".into()).into(),
-                )
             };
-            let mut reply = InstanceReply::decode(response).map_err(unreadable)?;
+
+            let mut reply = self
+                .0
+                .call_service_for_key(&key.actor(), call, !is_purge)
+                .await?;
             reply
                 .refusal
                 .take()

@@ -28,7 +28,7 @@ use crate::access::WorkflowAccess;
 use crate::client::InstanceClient;
 use crate::error::Error;
 use crate::owner::WorkflowContext;
-use crate::protocol::{SERVICE, WorkflowStateRead};
+use crate::protocol::WorkflowStateRead;
 use crate::search::{InstanceSearch, WorkflowProblems};
 use crate::telemetry::{InstanceTelemetry, TelemetryForwarder};
 use crate::workers::{ActivityResult, Workers};
@@ -99,7 +99,7 @@ impl Workflows {
             commits: AtomicU64::new(0),
             tasks,
         });
-        actors.add_service(SERVICE, &context);
+        actors.add_service(&context);
 
         Self {
             context,

@@ -1,12 +1,13 @@
 //! The requests of a node to the owner of an instance, and their responses.
 
+use bytes::Bytes;
+use callboard_base::held::HeldResponse;
+use callboard_network::peer::{BodyCodec, PeerCallId, PeerRequest, UndecodableBody};
 use callboard_proto::taskhub::WorkflowState;
-use callboard_workflow_core::refusal::InstanceRefusal;
+use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
 use callboard_workflow_core::requests::{AwaitedStatus, InstanceChange, Payloads};
 use callboard_workflow_core::rows::InstanceRows;
-
-/// The name of the owners' service.
-pub(crate) const SERVICE: &str = "workflows";
+use prost::Message;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct InstanceCall {
@@ -67,4 +68,42 @@ impl From<InstanceRefusal> for InstanceReply {
             ..Self::default()
         }
     }
+}
+
+impl PeerRequest for InstanceCall {
+    const ID: PeerCallId = PeerCallId::Name("workflows");
+    type Response = InstanceReply;
+    type Refusal = callboard_actors::owner::Error;
+    type Codec = InstanceBodies;
+}
+
+/// The protobuf codec that counts a large reply against the node's memory for bodies.
+pub(crate) enum InstanceBodies {}
+
+impl BodyCodec<InstanceCall> for InstanceBodies {
+    fn encode(call: &InstanceCall) -> Bytes {
+        call.encode_to_vec().into()
+    }
+
+    fn decode(body: Bytes) -> Result<InstanceCall, UndecodableBody> {
+        // The owner refuses an empty call as invalid, so the sender does not retry it.
+        Ok(InstanceCall::decode(body).unwrap_or_default())
+    }
+}
+
+impl BodyCodec<InstanceReply> for InstanceBodies {
+    fn encode(reply: &InstanceReply) -> Bytes {
+        HeldResponse::try_hold(reply.encode_to_vec().into())
+            .unwrap_or_else(|_| busy().encode_to_vec().into())
+    }
+
+    fn decode(body: Bytes) -> Result<InstanceReply, UndecodableBody> {
+        InstanceReply::decode(body).map_err(UndecodableBody::Message)
+    }
+}
+
+pub(crate) fn busy() -> InstanceReply {
+    InstanceRefusalKind::Busy
+        .because("the owner of the workflow has too many requests in memory")
+        .into()
 }

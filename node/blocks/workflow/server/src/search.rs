@@ -14,24 +14,18 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use bytes::Bytes;
 use callboard_actors::Actors;
-use callboard_actors::owner::Error as OwnerError;
-use callboard_actors::protocol::ServiceRequest;
 use callboard_proto::calls::workflow_search::Listing;
-use callboard_proto::calls::{WorkflowMatch, WorkflowMatches, WorkflowSearch};
+use callboard_proto::calls::{WorkflowMatch, WorkflowSearch};
 use callboard_types::Timestamp;
 use callboard_workflow_core::index::position_at;
 use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
 use callboard_workflow_core::requests::InstancePrecondition;
-use prost::Message;
 
 pub(crate) use self::problems::WorkflowProblems;
 use self::scan::MAX_PAGE;
 use self::service::SearchService;
 use crate::suspects::SuspectsByEpoch;
-
-const SERVICE: &str = "workflow-search";
 
 /// A filter for instances. A field that is not set matches all.
 #[derive(Debug, Default, Clone)]
@@ -118,7 +112,7 @@ impl InstanceSearch {
         suspects: Arc<SuspectsByEpoch>,
     ) -> Self {
         let service = Arc::new(SearchService::new(problems, suspects));
-        actors.add_service(SERVICE, &service);
+        actors.add_service(&service);
         Self {
             actors,
             _service: service,
@@ -247,22 +241,10 @@ impl InstanceSearch {
         &self,
         search: &WorkflowSearch,
     ) -> Result<Vec<WorkflowMatch>, callboard_actors::Error> {
-        let body = Bytes::from(search.encode_to_vec());
-        let request = |range| ServiceRequest {
-            service: SERVICE.into(),
-            range,
-            body: body.clone(),
-            is_idempotent: true,
-        };
-
-        let mut found = Vec::new();
-        for response in self.actors.call_services(|_| true, request).await? {
-            found.extend(
-                WorkflowMatches::decode(response)
-                    .map_err(|error| OwnerError::Storage(error.to_string()))?
-                    .matches,
-            );
-        }
-        Ok(found)
+        let parts = self
+            .actors
+            .call_services(|_| true, search.clone(), true)
+            .await?;
+        Ok(parts.into_iter().flat_map(|part| part.matches).collect())
     }
 }

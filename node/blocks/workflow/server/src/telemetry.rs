@@ -10,7 +10,8 @@ use std::time::Duration;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::metrics::MetricsSpec;
 use callboard_http::trace_context::SpanContext;
-use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
+use callboard_network::peer::PeerHandlers;
+use callboard_network::queries::NodeQueryClient;
 use callboard_proto::taskhub::OrchestrationStatus as Status;
 use callboard_telemetry::metrics::calls::{latency_histogram, milliseconds, register_counts};
 use callboard_telemetry::metrics::{BoundedLabel, LabelEvidence, Metrics};
@@ -51,10 +52,7 @@ struct TelemetryBatch {
     notes: Vec<ExecutionNote>,
 }
 
-impl NodeQuery for TelemetryBatch {
-    const NAME: &'static str = "workflow-notes";
-    type Response = bool;
-}
+callboard_network::declare_calls! { "workflow-notes": TelemetryBatch => bool; }
 
 impl InstanceTelemetry {
     /// Creates empty metrics with the buckets of `spec`. `app` is this node's app.
@@ -90,9 +88,9 @@ impl InstanceTelemetry {
     }
 
     /// Adds the handler for records that other owners forward.
-    pub fn register_handler(self: &Arc<Self>, handlers: NodeQueryHandlers) -> NodeQueryHandlers {
+    pub fn serve_peers(self: &Arc<Self>, handlers: PeerHandlers) -> PeerHandlers {
         let telemetry = self.clone();
-        handlers.on(move |batch: TelemetryBatch| {
+        handlers.serve_query(move |batch: TelemetryBatch| {
             telemetry.record_if_local(&WorkflowApp::new(batch.namespace, batch.app), &batch.notes)
         })
     }

@@ -8,12 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_base::tasks::Tasks;
 use callboard_proto::peer::Kind;
-use callboard_types::ErrorClass;
+use callboard_types::{ErrorClass, NodeId};
 use futures_util::future::BoxFuture;
 
 use super::error::PeerFailure;
 use super::hello::PeerId;
-use super::messages::{CallCancellation, PeerBody, PeerRefusal, PeerRequest};
+use super::messages::{
+    BodyCodec, CallCancellation, PeerCallId, PeerRefusal, PeerRequest, split_header, with_header,
+};
 
 /// A call from another node.
 #[derive(Debug, Clone)]
@@ -49,10 +51,16 @@ where
     }
 }
 
-/// One handler per kind. Clones share them.
+type HolderLookup = Box<dyn Fn() -> Option<NodeId> + Send + Sync>;
+
+/// One handler per call. Clones share them.
+///
+/// Registering a second handler for a [`PeerCallId`] panics, so such a node does not start.
 #[derive(Clone, Default)]
 pub struct PeerHandlers {
     by_kind: HashMap<i32, HandlerEntry>,
+    by_name: HashMap<&'static str, HandlerEntry>,
+    holder: Arc<OnceLock<HolderLookup>>,
     successor: Arc<OnceLock<PeerHandlers>>,
 }
 
@@ -73,14 +81,16 @@ impl PeerHandlers {
     ///
     /// It is called with a clone of `state`. A request that cannot be decoded is refused.
     #[must_use]
-    pub fn serve<S, R, W>(
+    pub fn serve<S, R, L, W>(
         self,
         state: &S,
         handle: impl Fn(S, R) -> W + Copy + Send + Sync + 'static,
     ) -> Self
     where
         S: Clone + Send + Sync + 'static,
-        R: PeerRequest,
+        R: PeerRequest<L>,
+        R::Refusal: PeerRefusal,
+        L: 'static,
         W: Future<Output = Result<R::Response, R::Refusal>> + Send + 'static,
     {
         self.serve_from(state, move |state: S, _from: Arc<PeerId>, request: R| {
@@ -90,10 +100,12 @@ impl PeerHandlers {
 
     /// Registers a handler like [`Self::serve`], and also passes it the calling node.
     #[must_use]
-    pub fn serve_from<S, R, F, W>(self, state: &S, handle: F) -> Self
+    pub fn serve_from<S, R, L, F, W>(self, state: &S, handle: F) -> Self
     where
         S: Clone + Send + Sync + 'static,
-        R: PeerRequest,
+        R: PeerRequest<L>,
+        R::Refusal: PeerRefusal,
+        L: 'static,
         F: Fn(S, Arc<PeerId>, R) -> W + Copy + Send + Sync + 'static,
         W: Future<Output = Result<R::Response, R::Refusal>> + Send + 'static,
     {
@@ -101,17 +113,41 @@ impl PeerHandlers {
         let handler = move |PeerCall { from, body, .. }: PeerCall| {
             let state = state.clone();
             async move {
-                let result = match R::from_body(body) {
+                let result = match <R::Codec as BodyCodec<R>>::decode(body) {
                     Ok(request) => handle(state, from, request).await,
                     Err(reason) => Err(<R::Refusal as PeerRefusal>::malformed(reason)),
                 };
                 result
-                    .map(|response| response.to_body())
+                    .map(|response| <R::Codec as BodyCodec<R::Response>>::encode(&response))
                     .map_err(Into::<PeerFailure>::into)
             }
         };
 
-        self.register(R::KIND, Arc::new(handler), R::END)
+        match R::ID {
+            PeerCallId::Kind(kind) => self.register(kind, Arc::new(handler), R::CANCELLATION),
+            PeerCallId::Name(name) => self.register_named(name, Arc::new(handler), R::CANCELLATION),
+        }
+    }
+
+    /// Registers a handler like [`Self::serve`] that responds at once and never refuses.
+    ///
+    /// `handle` must be quick: it must not wait for other tasks or read content from disk.
+    #[must_use]
+    pub fn serve_query<R, F>(self, handle: F) -> Self
+    where
+        R: PeerRequest<Refusal = PeerFailure>,
+        F: Fn(R) -> R::Response + Send + Sync + 'static,
+    {
+        self.serve(&Arc::new(handle), |handle: Arc<F>, request: R| {
+            std::future::ready(Ok::<_, PeerFailure>((*handle)(request)))
+        })
+    }
+
+    /// Sets how a shared store finds the other node of its process, which it reports in responses
+    /// to named calls. Only the first call has an effect.
+    pub fn set_holder(&self, lookup: impl Fn() -> Option<NodeId> + Send + Sync + 'static) {
+        // A second call changes nothing.
+        let _ = self.holder.set(Box::new(lookup));
     }
 
     /// Registers a handler for the raw bytes of calls of `kind`. It runs to completion even if the
@@ -134,14 +170,44 @@ impl PeerHandlers {
         handler: Arc<dyn PeerHandler>,
         cancellation: CallCancellation,
     ) -> Self {
-        self.by_kind.insert(
-            kind.into(),
-            HandlerEntry {
-                kind,
-                handler,
-                cancellation,
-            },
-        );
+        let entry = HandlerEntry {
+            kind,
+            handler,
+            cancellation,
+        };
+        let former = self.by_kind.insert(kind.into(), entry);
+        assert!(former.is_none(), "two calls have the kind {kind:?}");
+        self
+    }
+
+    fn register_named(
+        mut self,
+        name: &'static str,
+        handler: Arc<dyn PeerHandler>,
+        cancellation: CallCancellation,
+    ) -> Self {
+        let holder = self.holder.clone();
+        let with_headers = move |call: PeerCall| {
+            let handler = handler.clone();
+            let holder = holder.get().and_then(|lookup| lookup());
+            async move {
+                // The first poll runs on the task of the link, and other calls wait for it.
+                tokio::task::yield_now().await;
+
+                let body = split_header(&call.body).1;
+                let result = handler.handle(PeerCall { body, ..call }).await;
+                let header = holder.map(|node| node.0.to_string()).unwrap_or_default();
+                result.map(|response| with_header(&header, &response))
+            }
+        };
+
+        let entry = HandlerEntry {
+            kind: Kind::Question,
+            handler: Arc::new(with_headers),
+            cancellation,
+        };
+        let former = self.by_name.insert(name, entry);
+        assert!(former.is_none(), "two calls have the name {name}");
         self
     }
 
@@ -159,7 +225,7 @@ impl PeerHandlers {
     ///
     /// The failure of the handler, or a rejection if the kind has none.
     pub async fn handle_local(&self, call: PeerCall, tasks: &Tasks) -> Result<Bytes, PeerFailure> {
-        let Some(entry) = self.get(call.kind.into()) else {
+        let Some(entry) = self.get(call.kind.into(), &call.body) else {
             let text = format!("calls of kind {:?} are not served", call.kind);
             return Err(PeerFailure::transport(ErrorClass::Rejected, text));
         };
@@ -171,10 +237,21 @@ impl PeerHandlers {
         }
     }
 
-    pub(super) fn get(&self, kind: i32) -> Option<&HandlerEntry> {
+    pub(super) fn get(&self, kind: i32, body: &Bytes) -> Option<&HandlerEntry> {
         match self.successor.get() {
-            Some(successor) => successor.get(kind),
-            None => self.by_kind.get(&kind),
+            Some(successor) => successor.get(kind, body),
+            None => self
+                .by_kind
+                .get(&kind)
+                .or_else(|| self.get_named(kind, body)),
         }
+    }
+
+    #[cold]
+    fn get_named(&self, kind: i32, body: &Bytes) -> Option<&HandlerEntry> {
+        if kind != i32::from(Kind::Question) {
+            return None;
+        }
+        self.by_name.get(split_header(body).0)
     }
 }

@@ -1,84 +1,58 @@
-//! The requests between nodes, with the kind and the response of each.
+//! The trait that declares a call between nodes, and the codecs of its bodies.
 //!
-//! [`PeerHandlers::serve`](super::PeerHandlers::serve) and the `ask` methods encode and decode
-//! them, so callers and handlers see no bytes. Two kinds are not listed, because their users have
-//! formats of their own: the messages of the Raft groups, and [`questions`](crate::queries).
+//! [`PeerHandlers::serve`](super::PeerHandlers::serve) and the `request` methods encode and decode,
+//! so callers and handlers see no bytes. Only the Raft groups have a format of their own.
 
 use std::fmt::Display;
 
 use bytes::Bytes;
 use callboard_proto::calls as wire;
 use callboard_proto::peer::Kind;
-use callboard_raft::{MetaUpdate, RegistryUpdate, Storable};
+use callboard_raft::Storable;
 use prost::Message;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::error::{PeerError, PeerFailure};
 
-/// A request from one node to another. `calls.proto` describes the messages.
-pub trait PeerRequest: PeerBody + Sync {
-    /// Selects the handler. No two requests have the same kind.
-    const KIND: Kind;
+/// Declares a call to a node, or to a service at the owner of a partition. `Self` is the request.
+///
+/// [`declare_calls!`](crate::declare_calls) implements it. If the request is a type of another
+/// crate, the orphan rule requires some type of the declaring crate as `Local`. Callers and
+/// handlers never name it: it is inferred, because a request has only one declaration.
+pub trait PeerRequest<Local = ()>: Sized + Send + Sync + 'static {
+    /// Selects the handler. It is unique, and never changes.
+    const ID: PeerCallId;
     /// Whether the handler is cancelled when the caller leaves.
-    const END: CallCancellation;
-    /// The handler's response on success.
-    type Response: PeerBody;
+    const CANCELLATION: CallCancellation = CallCancellation::CancelWithCaller;
+    /// The handler's response on success. The handler must limit its size.
+    type Response: Send + 'static;
     /// The handler's response on failure.
-    type Refusal: PeerRefusal;
+    type Refusal;
+    /// The encoding of the request and of the response.
+    type Codec: BodyCodec<Self> + BodyCodec<Self::Response>;
 }
 
-macro_rules! requests {
-    ($($kind:ident: $request:ident -> $response:ty, $refusal:ty, $end:ident;)*) => {$(
-        impl PeerRequest for wire::$request {
-            const KIND: Kind = Kind::$kind;
-            const END: CallCancellation = CallCancellation::$end;
-            type Response = $response;
-            type Refusal = $refusal;
+/// The identity of a call.
+#[derive(Debug, Clone, Copy)]
+pub enum PeerCallId {
+    /// A number of `peer.proto`, for calls that are frequent or must begin in order.
+    Kind(Kind),
+    /// A name without a line break, which needs no entry in `peer.proto`.
+    ///
+    /// On a link, the call has [`Kind::Question`], and both bodies begin with a header line. That
+    /// of the request is the name. That of a shared store's response is the node that holds it.
+    Name(&'static str),
+}
+
+impl PeerCallId {
+    /// Returns the name of the call, or of its kind.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Kind(kind) => kind.as_str_name(),
+            Self::Name(name) => name,
         }
-    )*};
-}
-
-// Kind: request -> response, refusal, cancellation.
-requests! {
-    // To the owner of a partition.
-    ActorRequest: ActorRequest -> wire::ActorResponse, wire::ActorError, CancelWithCaller;
-    Scan: Scan -> wire::Scanned, wire::ActorError, CancelWithCaller;
-    Prove: Prove -> wire::Nothing, wire::ActorError, CancelWithCaller;
-    Load: Load -> wire::Loaded, wire::ActorError, CancelWithCaller;
-    HostPing: Ping -> wire::Pong, PeerFailure, RunToCompletion;
-    // Between one owner of a partition and the next.
-    HandoverOffer: HandoverOffer -> wire::Nothing, PeerFailure, RunToCompletion;
-    Handover: HandoverNotice -> wire::Nothing, PeerFailure, RunToCompletion;
-    AwaitTurn: AwaitTurn -> wire::TurnOutcome, PeerFailure, CancelWithCaller;
-    TurnVerdict: TurnVerdict -> wire::Nothing, PeerFailure, RunToCompletion;
-    // To a host. If a turn or a job fails, the failure contains an `ActorError`.
-    Dispatch: Dispatch -> wire::AppResponse, PeerFailure, CancelWithCaller;
-    RunJob: RunJob -> wire::AppResponse, PeerFailure, CancelWithCaller;
-    Deactivate: Deactivate -> wire::Deactivated, PeerFailure, RunToCompletion;
-    Seal: Seal -> wire::SealReport, PeerFailure, RunToCompletion;
-    Retoken: Retoken -> wire::Retokened, PeerFailure, RunToCompletion;
-    Quiet: Quiet -> wire::Nothing, PeerFailure, CancelWithCaller;
-    Hosted: HostedQuery -> wire::Hosted, PeerFailure, RunToCompletion;
-    // To the node of a subscriber.
-    Deliver: DeliverEvents -> wire::EventOutcomes, PeerFailure, CancelWithCaller;
-    // To the node of a worker of workflows.
-    Work: AssignWork -> wire::WorkOutcome, PeerFailure, CancelWithCaller;
-    // About the cluster.
-    Form: BootstrapMessage -> wire::BootstrapMessage, PeerFailure, RunToCompletion;
-    Join: Join -> wire::Joined, PeerFailure, RunToCompletion;
-    Propose: Propose -> wire::Proposed, PeerFailure, RunToCompletion;
-    Meta: MetaFollow -> StoredBody<MetaUpdate>, PeerFailure, CancelWithCaller;
-    Members: MembersFollow -> wire::MembersUpdate, PeerFailure, CancelWithCaller;
-    Admin: ReportQuery -> wire::Report, PeerFailure, RunToCompletion;
-    Recover: Recovery -> wire::Nothing, PeerFailure, RunToCompletion;
-    // For the registry and the ingress.
-    Registry: RegistryCall -> wire::RegistryResult, PeerFailure, RunToCompletion;
-    RegistryFollow: RegistryFollow -> StoredBody<RegistryUpdate>, PeerFailure, CancelWithCaller;
-    RegistryRead: RegistryRead -> wire::RegistryRows, PeerFailure, RunToCompletion;
-    IngressQuota: QuotaCall -> wire::QuotaResult, PeerFailure, RunToCompletion;
-    // For backups.
-    BackupCut: CutStep -> wire::CutMarks, PeerFailure, RunToCompletion;
-    BackupScan: BackupScan -> wire::BackupRows, PeerFailure, CancelWithCaller;
-    BackupChanges: BackupChanges -> wire::BackupCommands, PeerFailure, CancelWithCaller;
+    }
 }
 
 /// Whether the handler of a call is cancelled when its caller leaves.
@@ -90,50 +64,72 @@ pub enum CallCancellation {
     CancelWithCaller,
 }
 
-/// A request or a response: a protobuf message, or a [`StoredBody`].
-pub trait PeerBody: Sized + Send + 'static {
-    /// Encodes the message for the wire.
-    fn to_body(&self) -> Bytes;
+/// An encoding for requests or responses of type `T`.
+pub trait BodyCodec<T> {
+    /// Encodes the value for the wire.
+    fn encode(value: &T) -> Bytes;
 
-    /// Decodes the result of [`PeerBody::to_body`].
+    /// Decodes the result of [`BodyCodec::encode`].
     ///
     /// # Errors
     ///
-    /// The bytes are not a message of this type.
-    fn from_body(body: Bytes) -> Result<Self, UndecodableBody>;
+    /// The bytes are not a value of this type.
+    fn decode(body: Bytes) -> Result<T, UndecodableBody>;
 }
 
-impl<M: Message + Default + Send + 'static> PeerBody for M {
-    fn to_body(&self) -> Bytes {
-        self.encode_to_vec().into()
+/// The codec for protobuf messages, and for a [`StoredBody`].
+pub struct ProtobufBodies;
+
+impl<M: Message + Default> BodyCodec<M> for ProtobufBodies {
+    fn encode(value: &M) -> Bytes {
+        value.encode_to_vec().into()
     }
 
-    fn from_body(body: Bytes) -> Result<Self, UndecodableBody> {
-        M::decode(body).map_err(UndecodableBody::Message)
+    fn decode(body: Bytes) -> Result<M, UndecodableBody> {
+        <M as Message>::decode(body).map_err(UndecodableBody::Message)
     }
 }
 
 /// A body in the format of records on disk: a version byte, then the message.
 pub struct StoredBody<T>(pub T);
 
-impl<T: Storable + Send + 'static> PeerBody for StoredBody<T> {
-    fn to_body(&self) -> Bytes {
-        Storable::encode(&self.0)
+impl<T: Storable> BodyCodec<StoredBody<T>> for ProtobufBodies {
+    fn encode(value: &StoredBody<T>) -> Bytes {
+        Storable::encode(&value.0)
     }
 
-    fn from_body(body: Bytes) -> Result<Self, UndecodableBody> {
+    fn decode(body: Bytes) -> Result<StoredBody<T>, UndecodableBody> {
         <T as Storable>::decode(&body)
-            .map(Self)
+            .map(StoredBody)
             .map_err(UndecodableBody::Record)
     }
 }
 
-/// Why a [`PeerBody`] cannot be decoded.
+/// The codec for serde types.
+///
+/// Give a field that is added later `#[serde(default)]`, because a cluster may run two versions.
+pub struct JsonBodies;
+
+impl<T: Serialize + DeserializeOwned> BodyCodec<T> for JsonBodies {
+    fn encode(value: &T) -> Bytes {
+        // An empty body is not JSON, so the receiver reports the failure.
+        serde_json::to_vec(value).unwrap_or_default().into()
+    }
+
+    fn decode(body: Bytes) -> Result<T, UndecodableBody> {
+        serde_json::from_slice(&body).map_err(UndecodableBody::Json)
+    }
+}
+
+/// Why a body cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum UndecodableBody {
     /// The bytes are not the protobuf message.
     #[error(transparent)]
     Message(prost::DecodeError),
+    /// The bytes are not the JSON of the type.
+    #[error(transparent)]
+    Json(serde_json::Error),
     /// The record of a [`StoredBody`] is corrupt, or has an unknown version.
     #[error(transparent)]
     Record(callboard_storage::Error),
@@ -161,11 +157,39 @@ impl PeerRefusal for wire::ActorError {
     }
 }
 
+/// Puts a header line before the body of a [named call](PeerCallId::Name).
+pub(super) fn with_header(header: &str, body: &[u8]) -> Bytes {
+    [header.as_bytes(), b"\n".as_slice(), body].concat().into()
+}
+
+/// Splits the result of [`with_header`]. A header that is missing or not text counts as empty.
+pub(crate) fn split_header(body: &Bytes) -> (&str, Bytes) {
+    let Some(end) = body.iter().position(|byte| *byte == b'\n') else {
+        return ("", Bytes::new());
+    };
+    let header = std::str::from_utf8(&body[..end]).unwrap_or_default();
+    (header, body.slice(end + 1..))
+}
+
+/// Encodes a request for a link.
+#[inline(always)]
+pub(crate) fn encode_request<R: PeerRequest<L>, L>(request: &R) -> (Kind, Bytes) {
+    let body = <R::Codec as BodyCodec<R>>::encode(request);
+    match R::ID {
+        PeerCallId::Kind(kind) => (kind, body),
+        PeerCallId::Name(name) => (Kind::Question, with_header(name, &body)),
+    }
+}
+
 /// Decodes the response to an `R`. A response that cannot be decoded counts as lost: the request
 /// may have had its effect.
-pub(crate) fn decode_response<R: PeerRequest>(body: Bytes) -> Result<R::Response, PeerError> {
-    <R::Response as PeerBody>::from_body(body).map_err(|reason| {
-        tracing::warn!(kind = ?R::KIND, why = %reason, "the answer of another node cannot be decoded");
+pub(crate) fn decode_response<R: PeerRequest<L>, L>(body: Bytes) -> Result<R::Response, PeerError> {
+    let body = match R::ID {
+        PeerCallId::Kind(_) => body,
+        PeerCallId::Name(_) => split_header(&body).1,
+    };
+    <R::Codec as BodyCodec<R::Response>>::decode(body).map_err(|reason| {
+        tracing::warn!(kind = ?R::ID, why = %reason, "the answer of another node cannot be decoded");
         PeerError::Lost(reason.to_string())
     })
 }

@@ -410,3 +410,37 @@ async fn large_bodies_beyond_the_limit_are_refused() {
     let heard = raw.receive().await;
     assert_eq!(heard.frames[0].call, 3);
 }
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Double(u32);
+
+crate::declare_calls! { "double": Double => u32; }
+
+fn doubling() -> PeerHandlers {
+    PeerHandlers::new().serve_query(|Double(number): Double| number * 2)
+}
+
+#[tokio::test]
+async fn a_node_answers_only_questions_that_it_knows_and_can_read() {
+    let handlers = doubling();
+    handlers.set_holder(|| Some(NodeId(7)));
+    let (a, _b) = pair(handlers);
+    let (to, limit) = (NodeId(2), Duration::from_secs(30));
+    assert_eq!(a.peers.request(to, &Double(21), limit).await.unwrap(), 42);
+
+    let call = |body: &'static [u8]| {
+        a.peers
+            .call(to, PeerLane::Calls, Kind::Question, body.into(), limit)
+    };
+    assert_eq!(call(b"double\n21").await.unwrap(), "7\n42");
+    for body in [&b"half\n21"[..], b"double\n\"21\"", b"double", b"", b"\xff"] {
+        let result = call(body).await;
+        assert!(matches!(result, Err(PeerError::Refused(_))), "{body:?}");
+    }
+}
+
+#[test]
+#[should_panic(expected = "two calls have the name double")]
+fn a_second_handler_for_a_call_panics() {
+    drop(doubling().serve_query(|Double(number): Double| number));
+}

@@ -243,7 +243,7 @@ impl PeerSession {
         head: RequestHead,
         body: Bytes,
     ) -> Option<(u64, PeerHandlerResult)> {
-        let Some(entry) = self.handlers.get(head.kind) else {
+        let Some(entry) = self.handlers.get(head.kind, &body) else {
             let failure = PeerFailure::transport(
                 ErrorClass::Rejected,
                 format!("calls of kind {} are not served", head.kind),

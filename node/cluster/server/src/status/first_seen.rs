@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use callboard_base::clock;
-use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
+use callboard_network::peer::PeerHandlers;
+use callboard_network::queries::NodeQueryClient;
 use callboard_types::Timestamp;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -29,9 +30,8 @@ const MAX_KEY_BYTES: usize = 2_048;
 #[derive(Serialize, Deserialize)]
 struct FirstSeenQuery(BTreeSet<String>);
 
-impl NodeQuery for FirstSeenQuery {
-    const NAME: &'static str = "problems-first-seen";
-    type Response = BTreeMap<String, i64>;
+callboard_network::declare_calls! {
+    "problems-first-seen": FirstSeenQuery => BTreeMap<String, i64>;
 }
 
 /// When this node has first seen, or was first queried about, each problem. Clones share it.
@@ -40,9 +40,9 @@ pub struct ProblemsFirstSeen(Arc<Mutex<BTreeMap<String, i64>>>);
 
 impl ProblemsFirstSeen {
     /// Registers this node's handler for the query.
-    pub fn serve(&self, handlers: NodeQueryHandlers) -> NodeQueryHandlers {
+    pub fn serve(&self, handlers: PeerHandlers) -> PeerHandlers {
         let seen = self.clone();
-        handlers.on(move |FirstSeenQuery(keys): FirstSeenQuery| {
+        handlers.serve_query(move |FirstSeenQuery(keys): FirstSeenQuery| {
             seen.add(keys);
             seen.0.lock().clone()
         })

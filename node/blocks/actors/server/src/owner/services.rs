@@ -8,12 +8,14 @@
 //! A service has no task or timer of its own here: the owner's task polls it, and drops it at the
 //! end of the epoch.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock::{self, OwnClock};
 use callboard_machine::partition::{ActorOp, CommandRejection, HoldScope, PartitionEffect};
+use callboard_network::peer::{BodyCodec, PeerRequest};
 use callboard_raft::{OwnerLease, PartitionReader};
 use callboard_types::{ActorKey, Epoch, HashRange, PartitionId, Timestamp};
 use futures_util::future::BoxFuture;
@@ -52,10 +54,8 @@ pub trait EpochService: Send + Sync {
     /// must never wait.
     fn on_applied(&self, effects: &[PartitionEffect]);
 
-    /// Handles a [`ServiceRequest`]. The future is dropped if the caller leaves. After
-    /// [`Error::NotServing`] the router tries again, so that error must mean that nothing has
-    /// happened.
-    fn handle_request(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>>;
+    /// Registers the handlers for the service's calls.
+    fn serve(self: Arc<Self>, calls: &mut EpochCalls);
 
     /// Handles a due reminder of a [key of a service](ActorKey::is_service_key). Returns `None` if
     /// the key does not belong to this service. Such a reminder fires once, takes no permit, and is
@@ -67,6 +67,66 @@ pub trait EpochService: Send + Sync {
     /// Notifies the service that a restore or an import may have written the rows of this key, so
     /// that a cached copy is stale. It must not wait.
     fn on_imported(&self, _actor: &ActorKey) {}
+}
+
+type EncodedReply = BoxFuture<'static, Result<Bytes, Error>>;
+type EpochCallHandler = Arc<dyn Fn(Bytes) -> EncodedReply + Send + Sync>;
+
+/// The calls that the services of one epoch serve.
+#[derive(Default)]
+pub struct EpochCalls(BTreeMap<&'static str, EpochCallHandler>);
+
+impl EpochCalls {
+    /// Registers `handle` for requests of type `R`. It is called with a clone of `state`.
+    ///
+    /// Its future is always dropped if the caller leaves. After [`Error::NotServing`] the router
+    /// tries again, so that error must mean that nothing has happened.
+    ///
+    /// # Panics
+    ///
+    /// Another call has the same name.
+    pub fn serve<S, R, L, W>(
+        &mut self,
+        state: &S,
+        handle: impl Fn(S, R) -> W + Copy + Send + Sync + 'static,
+    ) where
+        S: Clone + Send + Sync + 'static,
+        R: PeerRequest<L, Refusal = Error>,
+        L: 'static,
+        W: Future<Output = Result<R::Response, Error>> + Send + 'static,
+    {
+        self.serve_sized(state, move |state: S, request: R, _: usize| {
+            handle(state, request)
+        });
+    }
+
+    /// Registers a handler like [`Self::serve`], and also passes it the request's size in bytes.
+    pub fn serve_sized<S, R, L, W>(
+        &mut self,
+        state: &S,
+        handle: impl Fn(S, R, usize) -> W + Copy + Send + Sync + 'static,
+    ) where
+        S: Clone + Send + Sync + 'static,
+        R: PeerRequest<L, Refusal = Error>,
+        L: 'static,
+        W: Future<Output = Result<R::Response, Error>> + Send + 'static,
+    {
+        let state = state.clone();
+        let handler = move |body: Bytes| -> EncodedReply {
+            let state = state.clone();
+            Box::pin(async move {
+                let size = body.len();
+                let request = <R::Codec as BodyCodec<R>>::decode(body)
+                    .map_err(|_| Error::Unknown("the owner does not know the request".into()))?;
+                let response = handle(state, request, size).await?;
+                Ok(<R::Codec as BodyCodec<R::Response>>::encode(&response))
+            })
+        };
+
+        let name = R::ID.name();
+        let former = self.0.insert(name, Arc::new(handler));
+        assert!(former.is_none(), "two calls have the name {name}");
+    }
 }
 
 /// A due reminder of a service.
@@ -257,24 +317,24 @@ impl OwnedEpoch {
     }
 }
 
-type NamedServices = Vec<(&'static str, Weak<dyn OwnerService>)>;
+type AddedServices = Vec<Weak<dyn OwnerService>>;
 
 /// The services of one node. Clones share them. They are held weakly, because a service holds the
 /// actor runtime.
 #[derive(Clone, Default)]
-pub struct OwnerServices(watch::Sender<NamedServices>);
+pub struct OwnerServices(watch::Sender<AddedServices>);
 
 impl OwnerServices {
-    pub(crate) fn add(&self, name: &'static str, service: Weak<dyn OwnerService>) {
-        self.0
-            .send_modify(|services| services.push((name, service)));
+    pub(crate) fn add(&self, service: Weak<dyn OwnerService>) {
+        self.0.send_modify(|services| services.push(service));
     }
 }
 
 /// The services of one epoch.
 pub(super) struct EpochServices {
     epoch: OwnedEpoch,
-    instances: RwLock<Vec<(&'static str, Arc<dyn EpochService>)>>,
+    instances: RwLock<Vec<Arc<dyn EpochService>>>,
+    calls: RwLock<EpochCalls>,
 }
 
 impl EpochServices {
@@ -282,6 +342,7 @@ impl EpochServices {
         Self {
             epoch,
             instances: RwLock::default(),
+            calls: RwLock::default(),
         }
     }
 
@@ -293,7 +354,7 @@ impl EpochServices {
         let mut seen_count = 0;
 
         loop {
-            let new_services: NamedServices = added
+            let new_services: AddedServices = added
                 .borrow_and_update()
                 .iter()
                 .skip(seen_count)
@@ -301,10 +362,11 @@ impl EpochServices {
                 .collect();
             seen_count += new_services.len();
 
-            for (name, service) in new_services {
+            for service in new_services {
                 if let Some(service) = service.upgrade() {
                     let instance = service.begin(self.epoch.clone());
-                    self.instances.write().push((name, instance.clone()));
+                    self.instances.write().push(instance.clone());
+                    instance.clone().serve(&mut self.calls.write());
                     running.push(instance.run());
                 }
             }
@@ -319,7 +381,7 @@ impl EpochServices {
     }
 
     pub fn notify_applied(&self, effects: &[PartitionEffect]) {
-        for (_, service) in self.instances.read().iter() {
+        for service in self.instances.read().iter() {
             service.on_applied(effects);
         }
     }
@@ -329,7 +391,7 @@ impl EpochServices {
             self.instances
                 .read()
                 .iter()
-                .for_each(|(_, service)| service.on_imported(actor));
+                .for_each(|service| service.on_imported(actor));
         }
     }
 
@@ -339,7 +401,7 @@ impl EpochServices {
             .instances
             .read()
             .iter()
-            .find_map(|(_, service)| service.clone().fire(firing));
+            .find_map(|service| service.clone().fire(firing));
         match handler {
             Some(outcome) => outcome.await,
             // The node may still be starting.
@@ -347,25 +409,19 @@ impl EpochServices {
         }
     }
 
-    /// Passes a request to the service that it names.
+    /// Passes a request to the handler of its call.
     ///
     /// The router retries if the service has not begun, because the node may still be starting.
     pub async fn handle_request(&self, request: &ServiceRequest) -> Result<Bytes, Error> {
-        let service = self
-            .instances
-            .read()
-            .iter()
-            .find(|(name, _)| *name == request.service)
-            .map(|(_, instance)| instance.clone());
-        service
-            .ok_or(Error::NotServing(self.epoch.partition()))?
-            .handle_request(request.body.clone())
-            .await
+        let handler = self.calls.read().0.get(&*request.service).cloned();
+        let handler = handler.ok_or(Error::NotServing(self.epoch.partition()))?;
+        handler(request.body.clone()).await
     }
 
     /// Drops the services, because the epoch has ended.
     pub fn end(&self) {
         let instances = std::mem::take(&mut *self.instances.write());
-        drop(instances);
+        let calls = std::mem::take(&mut *self.calls.write());
+        drop((instances, calls));
     }
 }

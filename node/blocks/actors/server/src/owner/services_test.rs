@@ -17,7 +17,8 @@ use tokio::sync::mpsc;
 use super::reminder_firing_test::{take_of, with_reminder};
 use super::stage_test::{Stage, TIMEOUT, cat, upsert, with_timeout};
 use super::{
-    EpochService, Error, FiringOutcome, OwnedEpoch, OwnerService, OwnerServices, ServiceFiring,
+    EpochCalls, EpochService, Error, FiringOutcome, OwnedEpoch, OwnerService, OwnerServices,
+    ServiceFiring,
 };
 use crate::protocol::{ActorRequest, LoadTerms, ServiceRequest};
 
@@ -53,10 +54,18 @@ impl EpochService for MirrorService {
         self.imported.lock().push(actor.clone());
     }
 
-    fn handle_request(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
-        Box::pin(async move { Ok(body) })
+    fn serve(self: Arc<Self>, calls: &mut EpochCalls) {
+        calls.serve(
+            &self,
+            |_: Arc<Self>, MirroredText(text): MirroredText| async move { Ok(text) },
+        );
     }
 }
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct MirroredText(String);
+
+callboard_network::declare_calls! { "mirror": MirroredText => String, Error; }
 
 async fn ask(stage: &Stage) -> Result<Bytes, Error> {
     let (service, range) = (
@@ -69,7 +78,7 @@ async fn ask(stage: &Stage) -> Result<Bytes, Error> {
     let request = ServiceRequest {
         service,
         range,
-        body: "ping".into(),
+        body: r#""ping""#.into(),
         is_idempotent: true,
     };
     let request = ActorRequest::Service(Box::new(request));
@@ -88,7 +97,7 @@ async fn added(stage: &Stage) -> (Arc<MirrorService>, OwnedEpoch) {
     let services = OwnerServices::default();
     let adding = async {
         let weak = Arc::<MirrorService>::downgrade(&service);
-        services.add("mirror", weak);
+        services.add(weak);
         with_timeout(begun.recv())
             .await
             .expect("the service begins")
@@ -106,7 +115,7 @@ async fn a_service_answers_hears_and_commits_only_during_its_epoch() {
     let stage = Stage::open().await;
     assert!(matches!(ask(&stage).await, Err(Error::NotServing(_))));
     let (service, epoch) = added(&stage).await;
-    assert_eq!(ask(&stage).await.expect("an answer"), "ping");
+    assert_eq!(ask(&stage).await.expect("an answer"), r#""ping""#);
     stage
         .partition
         .on_applied(&[PartitionEffect::ClockLowered { by_micros: 1 }]);

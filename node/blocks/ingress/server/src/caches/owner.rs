@@ -4,9 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use callboard_actors::Actors;
-use callboard_actors::owner::{EpochService, Error, OwnedEpoch, OwnerService};
+use callboard_actors::owner::{EpochCalls, EpochService, Error, OwnedEpoch, OwnerService};
 use callboard_base::clock;
 use callboard_ingress_core::cache::CacheError;
 use callboard_machine::partition::PartitionEffect;
@@ -17,7 +16,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::removals::RecentRemovals;
+use super::removals::{AgedRemovals, RecentRemovals};
 use super::writer::{CacheChange, CacheWriter, QueuedCacheChange};
 
 /// The maximum number of changes that wait for the writer. All of them fit into one command.
@@ -32,12 +31,19 @@ pub struct CacheBucket {
     pub environment: String,
 }
 
+/// Changes a cache.
 #[derive(Serialize, Deserialize)]
-pub enum CacheRequest {
-    /// Changes the cache. The response is a `Result<(), CacheError>`.
-    Change(CacheChange),
-    /// Lists the recent removals. The response is [`AgedRemovals`](super::removals::AgedRemovals).
-    Removals { max_age: Duration },
+pub struct ChangeCache(pub CacheBucket, pub CacheChange);
+
+/// Lists the recent removals.
+#[derive(Serialize, Deserialize)]
+pub struct ListCacheRemovals {
+    pub max_age: Duration,
+}
+
+callboard_network::declare_calls! {
+    "ingress-cache": ChangeCache => Result<(), CacheError>, Error;
+    "ingress-cache-removals": ListCacheRemovals => AgedRemovals, Error;
 }
 
 /// Starts a `CacheOwner` for each epoch in which this node owns a partition.
@@ -98,34 +104,28 @@ impl EpochService for CacheOwner {
 
     fn on_applied(&self, _: &[PartitionEffect]) {}
 
-    fn handle_request(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
-        Box::pin(async move {
-            let malformed = |_| Error::Unknown("a message about the cache is malformed".into());
-            let (bucket, request): (CacheBucket, _) =
-                serde_json::from_slice(&body).map_err(malformed)?;
-            self.epoch.check()?;
-
-            let response = match request {
-                CacheRequest::Change(change) => {
-                    serde_json::to_vec(&self.change(&bucket, change, body.len()).await?)
-                }
-                CacheRequest::Removals { max_age } => {
-                    serde_json::to_vec(&self.removals.lock().latest(max_age, clock::monotonic()))
-                }
-            };
-            response.map(Bytes::from).map_err(malformed)
-        })
+    fn serve(self: Arc<Self>, calls: &mut EpochCalls) {
+        calls.serve_sized(&self, Self::change);
+        calls.serve(&self, Self::list_removals);
     }
 }
 
 impl CacheOwner {
+    async fn list_removals(
+        self: Arc<Self>,
+        ListCacheRemovals { max_age }: ListCacheRemovals,
+    ) -> Result<AgedRemovals, Error> {
+        self.epoch.check()?;
+        Ok(self.removals.lock().latest(max_age, clock::monotonic()))
+    }
+
     /// Queues a change for the writer, and waits for its outcome.
     async fn change(
-        &self,
-        bucket: &CacheBucket,
-        change: CacheChange,
+        self: Arc<Self>,
+        ChangeCache(bucket, change): ChangeCache,
         bytes: usize,
     ) -> Result<Result<(), CacheError>, Error> {
+        self.epoch.check()?;
         let Ok(bytes @ ..=MAX_QUEUED_BYTES) = u32::try_from(bytes) else {
             return Ok(Err(CacheError::TooLarge));
         };

@@ -48,6 +48,11 @@ pub(super) struct DeliveryLinks {
     receiver: ReceiverSlot,
 }
 
+callboard_network::declare_calls! {
+    for DeliveryLinks;
+    Deliver: wire::DeliverEvents => wire::EventOutcomes, PeerFailure, CancelWithCaller;
+}
+
 impl DeliveryLinks {
     pub fn new(links: Arc<dyn NodeClient>) -> Self {
         Self {

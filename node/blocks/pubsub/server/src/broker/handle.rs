@@ -76,12 +76,12 @@ impl Broker {
             counts: Mutex::default(),
             shard_stats: Mutex::default(),
         });
-        context.actors.add_service(operators::SERVICE, &context);
+        context.actors.add_service(&context);
         Self(context)
     }
 
     /// Adds the handler for the deliveries to this node.
-    pub fn register_handlers(&self, handlers: PeerHandlers) -> PeerHandlers {
+    pub fn serve_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
         self.0.deliveries.serve(handlers)
     }
 

@@ -8,29 +8,29 @@ mod owner;
 mod protocol;
 
 use callboard_actors::Error;
-use callboard_actors::owner::Error as OwnerError;
-use callboard_actors::protocol::ServiceRequest;
 use callboard_admin::topics::{EventContent, EventPage, SeekCounts, TopicChange, TopicList};
 use callboard_machine::partition::topic::TopicOp;
 use callboard_types::TopicKey;
-use serde::de::DeserializeOwned;
 
 use super::context::BrokerContext;
 use super::delayed::DelayedAddress;
 use super::seek::GroupSeek;
 use super::stats;
-pub(super) use owner::handle_request;
+pub(super) use owner::serve;
+use protocol::{
+    DelayedEventCall, DelayedPageCall, EventContentCall, EventPageCall, GroupSeekCall, ListPart,
+    MAX_PAGE, TopicEditCall, TopicListCall, merge_into_page,
+};
 pub use protocol::{EventAddress, TopicEdit, TopicFilter};
-use protocol::{ListPart, MAX_PAGE, TopicOwnerRequest, merge_into_page, to_json};
-
-/// The name of the broker among the services of the owners.
-pub(super) const SERVICE: &str = "pubsub";
 
 pub(super) async fn topics(
     context: &BrokerContext,
     filter: TopicFilter,
 ) -> Result<TopicList, Error> {
-    let parts: Vec<ListPart> = query_all_owners(context, &TopicOwnerRequest::List(filter)).await?;
+    let parts: Vec<ListPart> = context
+        .actors
+        .call_services(|_| true, TopicListCall(filter), true)
+        .await?;
     let directory = context.directory.borrow().clone();
     let is_partial = parts.iter().any(|part| part.is_cut);
     Ok(TopicList {
@@ -48,14 +48,17 @@ pub(super) async fn events(
 ) -> Result<EventPage, Error> {
     let parked_group = parked_group.map(str::to_owned);
     let limit = limit.clamp(1, MAX_PAGE);
-    let request = TopicOwnerRequest::Page {
+    let request = EventPageCall {
         topic: topic_names(topic),
         parked_of: parked_group,
         after,
         limit,
     };
 
-    let parts = query_all_owners(context, &request).await?;
+    let parts = context
+        .actors
+        .call_services(|_| true, request, true)
+        .await?;
     Ok(merge_into_page::<EventAddress>(parts, limit))
 }
 
@@ -66,13 +69,16 @@ pub(super) async fn delayed_events(
     limit: usize,
 ) -> Result<EventPage, Error> {
     let limit = limit.clamp(1, MAX_PAGE);
-    let request = TopicOwnerRequest::DelayedPage {
+    let request = DelayedPageCall {
         topic: topic_names(topic),
         after,
         limit,
     };
 
-    let parts = query_all_owners(context, &request).await?;
+    let parts = context
+        .actors
+        .call_services(|_| true, request, true)
+        .await?;
     Ok(merge_into_page::<DelayedAddress>(parts, limit))
 }
 
@@ -81,11 +87,13 @@ pub(super) async fn delayed_event(
     topic: &TopicKey,
     event: DelayedAddress,
 ) -> Result<Option<EventContent>, Error> {
-    let request = TopicOwnerRequest::DelayedEvent {
+    let request = DelayedEventCall {
         topic: topic_names(topic),
         event,
     };
-    Ok(query_owners(context, Some(event.shard), &request)
+    Ok(context
+        .actors
+        .call_services(|range| range.has_shard(event.shard), request, true)
         .await?
         .pop()
         .flatten())
@@ -97,12 +105,14 @@ pub(super) async fn event(
     parked_group: Option<&str>,
     event: EventAddress,
 ) -> Result<Option<EventContent>, Error> {
-    let request = TopicOwnerRequest::Event {
+    let request = EventContentCall {
         topic: topic_names(topic),
         parked_of: parked_group.map(str::to_owned),
         event,
     };
-    Ok(query_owners(context, Some(event.shard), &request)
+    Ok(context
+        .actors
+        .call_services(|range| range.has_shard(event.shard), request, true)
         .await?
         .pop()
         .flatten())
@@ -118,14 +128,15 @@ pub(super) async fn change(
     }
 
     let targets_events = !matches!(edit, TopicEdit::RemoveGroup { .. });
-    let counts: Vec<u64> = query_all_owners(
-        context,
-        &TopicOwnerRequest::Change {
-            topic: topic_names(topic),
-            edit,
-        },
-    )
-    .await?;
+    let request = TopicEditCall {
+        topic: topic_names(topic),
+        edit,
+    };
+    // It is not idempotent: a repeated purge would delete later events, too.
+    let counts = context
+        .actors
+        .call_services(|_| true, request, false)
+        .await?;
     let count = counts.into_iter().sum();
 
     // This comes last, because an app may also publish to a name that looks like a wildcard.
@@ -159,11 +170,12 @@ pub(super) async fn seek(
         .into_iter()
         .chain([topic_names(topic)])
     {
-        let request = TopicOwnerRequest::Seek {
+        let request = GroupSeekCall {
             topic,
             seek: seek.clone(),
         };
-        counts.extend(query_all_owners::<Vec<SeekCounts>>(context, &request).await?);
+        let call = context.actors.call_services(|_| true, request, false);
+        counts.extend(call.await?);
     }
 
     let mut sum = SeekCounts::default();
@@ -232,47 +244,6 @@ async fn unregister(context: &BrokerContext, topic: &TopicKey, group: &str) -> R
             },
         )
         .await
-}
-
-async fn query_all_owners<A: DeserializeOwned>(
-    context: &BrokerContext,
-    request: &TopicOwnerRequest,
-) -> Result<Vec<A>, Error> {
-    query_owners(context, None, request).await
-}
-
-/// Sends the request to the owner of `shard`, or to all owners if that is `None`.
-async fn query_owners<A: DeserializeOwned>(
-    context: &BrokerContext,
-    shard: Option<u32>,
-    request: &TopicOwnerRequest,
-) -> Result<Vec<A>, Error> {
-    // A repeated purge would delete later events, too.
-    let is_idempotent = !matches!(
-        request,
-        TopicOwnerRequest::Change { .. } | TopicOwnerRequest::Seek { .. }
-    );
-    let body = to_json(request);
-    let for_range = |range| ServiceRequest {
-        service: SERVICE.into(),
-        range,
-        body: body.clone(),
-        is_idempotent,
-    };
-
-    let responses = context
-        .actors
-        .call_services(
-            |range| shard.is_none_or(|shard| range.has_shard(shard)),
-            for_range,
-        )
-        .await?;
-
-    let unreadable = |_| OwnerError::Unknown("the owner's answer cannot be read".into()).into();
-    responses
-        .iter()
-        .map(|response| serde_json::from_slice(response).map_err(unreadable))
-        .collect()
 }
 
 fn topic_names(topic: &TopicKey) -> [String; 3] {

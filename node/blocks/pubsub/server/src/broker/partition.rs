@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
-use callboard_actors::owner::{EpochService, Error, OwnedEpoch};
+use callboard_actors::owner::{EpochCalls, EpochService, Error, OwnedEpoch};
 use callboard_base::tasks::TaskKind;
 use callboard_machine::partition::topic::ShardHead;
 use callboard_machine::partition::{ActorOp, PartitionEffect};
@@ -247,13 +246,7 @@ impl EpochService for PartitionBroker {
         }
     }
 
-    fn handle_request(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
-        Box::pin(async move {
-            let context = self
-                .context
-                .upgrade()
-                .ok_or(Error::NotServing(self.epoch.partition()))?;
-            operators::handle_request(context, self.epoch.clone(), body).await
-        })
+    fn serve(self: Arc<Self>, calls: &mut EpochCalls) {
+        operators::serve(calls, &self.context, &self.epoch);
     }
 }

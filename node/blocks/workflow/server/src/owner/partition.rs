@@ -11,12 +11,10 @@ use std::collections::btree_map::Entry;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use callboard_actors::owner::{
-    EpochService, Error, FiringOutcome, OwnedEpoch, OwnerService, ServiceFiring,
+    EpochCalls, EpochService, Error, FiringOutcome, OwnedEpoch, OwnerService, ServiceFiring,
 };
 use callboard_base::clock;
-use callboard_base::held::HeldResponse;
 use callboard_base::tasks::TaskKind;
 use callboard_machine::partition::{ActorOp, PartitionEffect};
 use callboard_proto::taskhub::WorkflowState;
@@ -29,7 +27,6 @@ use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
 use callboard_workflow_core::requests::{Insistence, InstanceChange, InstanceOperation, Payloads};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -40,7 +37,7 @@ use super::stalls::KnownStalls;
 use super::store::{InstanceFailure, InstanceStore};
 use super::waiters::StatusWaiters;
 use crate::load::InstanceLoad;
-use crate::protocol::{InstanceCall, InstanceReply, WorkflowOwnerRequest, WorkflowStateRead};
+use crate::protocol::{InstanceCall, InstanceReply, WorkflowOwnerRequest, WorkflowStateRead, busy};
 
 /// How many requests may wait for the task of one instance.
 const MAILBOX_CAPACITY: usize = MAX_OPEN_TASKS + MAX_INBOX_EVENTS;
@@ -118,36 +115,8 @@ impl EpochService for PartitionWorkflows {
 
     fn on_applied(&self, _: &[PartitionEffect]) {}
 
-    fn handle_request(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
-        Box::pin(async move {
-            let InstanceCall {
-                namespace,
-                app,
-                id,
-                request,
-            } = InstanceCall::decode(body).unwrap_or_default();
-            let key = InstanceKey::new(namespace, app, id);
-
-            let outcome =
-                match request.filter(|_| self.shared.store.epoch.range().contains(&key.actor())) {
-                    Some(WorkflowOwnerRequest::Change(change)) => {
-                        self.change(key.clone(), change).await.map_err(Into::into)
-                    }
-                    Some(WorkflowOwnerRequest::State(read)) => self.state(&key, read).await,
-                    Some(WorkflowOwnerRequest::Rows(())) => self.rows(&key).await,
-                    None => Ok(InstanceRefusalKind::Invalid
-                        .because("the owner cannot read the request")
-                        .into()),
-                };
-
-            let reply = match outcome {
-                Ok(reply) => reply,
-                Err(InstanceFailure::Corrupt(_)) => InstanceRefusal::corrupt(&key).into(),
-                Err(InstanceFailure::Owner(error)) => return Err(error),
-            };
-            Ok(HeldResponse::try_hold(reply.encode_to_vec().into())
-                .unwrap_or_else(|_| busy().encode_to_vec().into()))
-        })
+    fn serve(self: Arc<Self>, calls: &mut EpochCalls) {
+        calls.serve(&self, Self::handle_call);
     }
 
     fn fire(self: Arc<Self>, firing: &ServiceFiring) -> Option<BoxFuture<'static, FiringOutcome>> {
@@ -177,6 +146,34 @@ impl EpochService for PartitionWorkflows {
 }
 
 impl PartitionWorkflows {
+    async fn handle_call(self: Arc<Self>, call: InstanceCall) -> Result<InstanceReply, Error> {
+        let InstanceCall {
+            namespace,
+            app,
+            id,
+            request,
+        } = call;
+        let key = InstanceKey::new(namespace, app, id);
+
+        let outcome =
+            match request.filter(|_| self.shared.store.epoch.range().contains(&key.actor())) {
+                Some(WorkflowOwnerRequest::Change(change)) => {
+                    self.change(key.clone(), change).await.map_err(Into::into)
+                }
+                Some(WorkflowOwnerRequest::State(read)) => self.state(&key, read).await,
+                Some(WorkflowOwnerRequest::Rows(())) => self.rows(&key).await,
+                None => Ok(InstanceRefusalKind::Invalid
+                    .because("the owner cannot read the request")
+                    .into()),
+            };
+
+        match outcome {
+            Ok(reply) => Ok(reply),
+            Err(InstanceFailure::Corrupt(_)) => Ok(InstanceRefusal::corrupt(&key).into()),
+            Err(InstanceFailure::Owner(error)) => Err(error),
+        }
+    }
+
     async fn change(
         self: Arc<Self>,
         key: InstanceKey,
@@ -492,12 +489,6 @@ fn refuse_as_corrupt(key: &InstanceKey, mails: &mut mpsc::Receiver<InstanceMail>
             }
         }
     }
-}
-
-fn busy() -> InstanceReply {
-    InstanceRefusalKind::Busy
-        .because("the owner of the workflow has too many requests in memory")
-        .into()
 }
 
 fn drop_payloads(state: &mut WorkflowState) {

@@ -5,13 +5,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use callboard_actors::owner::{EpochService, Error, OwnedEpoch, OwnerService};
+use callboard_actors::owner::{EpochCalls, EpochService, Error, OwnedEpoch, OwnerService};
 use callboard_machine::partition::PartitionEffect;
+use callboard_network::peer::{PeerCallId, PeerRequest, ProtobufBodies};
 use callboard_proto::calls::{WorkflowMatches, WorkflowSearch};
 use callboard_types::ActorKey;
 use futures_util::future::BoxFuture;
-use prost::Message;
 use tokio::sync::{Notify, Semaphore};
 
 use super::corruption::{self, CheckedRange};
@@ -64,7 +63,19 @@ impl OwnerService for SearchService {
     }
 }
 
+impl PeerRequest<SearchService> for WorkflowSearch {
+    const ID: PeerCallId = PeerCallId::Name("workflow-search");
+    type Response = WorkflowMatches;
+    type Refusal = Error;
+    type Codec = ProtobufBodies;
+}
+
 impl PartitionSearch {
+    async fn search(self: Arc<Self>, search: WorkflowSearch) -> Result<WorkflowMatches, Error> {
+        let matches = self.scanner.scan(move |scan| scan.search(&search)).await?;
+        Ok(WorkflowMatches { matches })
+    }
+
     /// Checks suspects for corruption until the future is dropped.
     async fn check_suspects(&self) {
         let suspects = &self.scanner.suspects;
@@ -135,12 +146,7 @@ impl EpochService for PartitionSearch {
         }
     }
 
-    fn handle_request(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
-        Box::pin(async move {
-            let search =
-                WorkflowSearch::decode(body).map_err(|error| Error::Storage(error.to_string()))?;
-            let matches = self.scanner.scan(move |scan| scan.search(&search)).await?;
-            Ok(WorkflowMatches { matches }.encode_to_vec().into())
-        })
+    fn serve(self: Arc<Self>, calls: &mut EpochCalls) {
+        calls.serve(&self, Self::search);
     }
 }

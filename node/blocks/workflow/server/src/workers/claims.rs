@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use callboard_network::queries::NodeQuery;
 use callboard_workflow_core::workers::WorkId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -13,10 +12,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Serialize, Deserialize)]
 pub struct FindActivity(pub WorkId);
 
-impl NodeQuery for FindActivity {
-    const NAME: &'static str = "workflow-activity";
-    type Response = ActivityPresence;
-}
+callboard_network::declare_calls! { "workflow-activity": FindActivity => ActivityPresence; }
 
 /// The state of an activity on one node.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

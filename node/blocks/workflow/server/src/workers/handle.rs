@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_base::tasks::TaskKind;
 use callboard_network::gossip::GossipHandle;
-use callboard_network::peer::PeerHandlers;
-use callboard_network::queries::{NodeQueryClient, NodeQueryHandlers};
+use callboard_network::peer::{PeerFailure, PeerHandlers};
+use callboard_network::queries::NodeQueryClient;
 use callboard_proto::calls::work_outcome::Code;
 use callboard_proto::calls::{AssignWork, WorkOutcome};
 use callboard_proto::taskhub::{
@@ -30,6 +30,7 @@ use super::intake::{WorkIntake, outcome};
 use super::limits::CountAhead;
 use super::offers::{self, WorkersQuery};
 use super::streams::{OpenWork, ResponseWaiter, TooManyWorkers, WorkItems, WorkerStreams};
+use crate::access;
 
 /// A handle that serves this node's workers and dispatches to the workers of all nodes. Clones
 /// share their state.
@@ -62,6 +63,11 @@ struct TurnResponseHead {
     completion_token: String,
 }
 
+callboard_network::declare_calls! {
+    for Workers;
+    Work: AssignWork => WorkOutcome, PeerFailure, CancelWithCaller;
+}
+
 impl Workers {
     /// Creates the handle. It discovers no workers until [`start`](Self::start) is called.
     pub fn new(context: WorkersContext) -> Self {
@@ -72,23 +78,22 @@ impl Workers {
         }
     }
 
-    /// Adds the handler for the work that other owners send.
-    pub fn register_peer_handlers(&self, handlers: PeerHandlers) -> PeerHandlers {
-        handlers.serve(
-            &self.intake,
-            |intake: Arc<WorkIntake>, work: AssignWork| async move { Ok(intake.accept(&work).await) },
-        )
-    }
-
-    /// Adds the handlers for queries about this node's workers.
-    pub fn register_query_handlers(&self, handlers: NodeQueryHandlers) -> NodeQueryHandlers {
+    /// Adds the handlers for the work that other owners send, and for queries about this node's
+    /// workers and its app's access policies.
+    pub fn serve_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
+        let context = &self.intake.context;
+        let accept = |intake: Arc<WorkIntake>, work: AssignWork| async move {
+            Ok::<_, PeerFailure>(intake.accept(&work).await)
+        };
         let intake = self.intake.clone();
         let claims = intake.claims.clone();
         let limiter = intake.limiter.clone();
-        handlers
-            .on(move |_: WorkersQuery| offers::local_offer(&intake))
-            .on(move |FindActivity(id): FindActivity| claims.find(&id))
-            .on(move |query: CountAhead| limiter.count_ahead(&query))
+
+        access::register_handler(handlers, context.config.clone(), context.resources.clone())
+            .serve(&self.intake, accept)
+            .serve_query(move |_: WorkersQuery| offers::local_offer(&intake))
+            .serve_query(move |FindActivity(id): FindActivity| claims.find(&id))
+            .serve_query(move |query: CountAhead| limiter.count_ahead(&query))
     }
 
     /// Spawns the task that tracks the cluster's workers until the node stops.

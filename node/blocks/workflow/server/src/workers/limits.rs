@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_network::queries::{NodeQuery, NodeQueryClient};
+use callboard_network::queries::NodeQueryClient;
 use callboard_types::NodeId;
 use callboard_workflow_core::workers::{
     ConcurrencyLedger, LimitClass, LimitScope, LimitTicket, WorkKind,
@@ -34,11 +34,10 @@ pub struct CountAhead {
     ticket: LimitTicket,
 }
 
-impl NodeQuery for CountAhead {
-    const NAME: &'static str = "workflow-limit";
-    /// The count, or `None` if the node does not know the sender yet and so would not count the
-    /// sender's items.
-    type Response = Option<usize>;
+callboard_network::declare_calls! {
+    // The count, or `None` if the node does not know the sender yet and so would not count the
+    // sender's items.
+    "workflow-limit": CountAhead => Option<usize>;
 }
 
 /// Enforces the app's concurrency limits, together with the app's other nodes.

@@ -8,7 +8,7 @@ use callboard_base::clock;
 use callboard_cluster_core::view::NodePresence;
 use callboard_network::digest_cache::{DigestCache, DigestResponse};
 use callboard_network::gossip::GossipHandle;
-use callboard_network::queries::{NodeQuery, NodeQueryClient};
+use callboard_network::queries::NodeQueryClient;
 use callboard_types::NodeId;
 use callboard_workflow_core::workers::{WorkerDirectory, WorkerOffer};
 use futures_util::future::BoxFuture;
@@ -22,10 +22,7 @@ use super::intake::WorkIntake;
 #[derive(Serialize, Deserialize)]
 pub struct WorkersQuery;
 
-impl NodeQuery for WorkersQuery {
-    const NAME: &'static str = "workflow-workers";
-    type Response = Option<WorkerOffer>;
-}
+callboard_network::declare_calls! { "workflow-workers": WorkersQuery => Option<WorkerOffer>; }
 
 /// Returns this node's offer, or `None` if it has never had a worker.
 pub fn local_offer(intake: &WorkIntake) -> Option<WorkerOffer> {

@@ -1,10 +1,9 @@
 //! Serves an operator's queries and edits at the owner of a partition.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
-use callboard_actors::owner::{Error as OwnerError, OwnedEpoch};
-use callboard_admin::topics::{EventContent, EventLine};
+use callboard_actors::owner::{EpochCalls, Error as OwnerError, OwnedEpoch};
+use callboard_admin::topics::{EventContent, EventLine, SeekCounts};
 use callboard_machine::partition::topic::{EventRecord, ParkedRecord, StoredEvent, TopicOp};
 use callboard_pubsub_core::shard::publish::SHARDS;
 use callboard_raft::PartitionReader;
@@ -13,8 +12,9 @@ use callboard_types::{HashRange, MAX_PARTITIONS, PartitionId, ShardKey, TopicKey
 use callboard_util::human::rfc3339;
 
 use super::protocol::{
-    EventAddress, ListPart, MAX_PAGE, PagePart, TopicEdit, TopicFilter, TopicOwnerRequest,
-    merge_parts, to_json,
+    DelayedEventCall, DelayedPageCall, EventAddress, EventContentCall, EventPageCall,
+    GroupSeekCall, ListPart, MAX_PAGE, PagePart, TopicEdit, TopicEditCall, TopicFilter,
+    TopicListCall, merge_parts,
 };
 use crate::broker::context::BrokerContext;
 use crate::broker::dead_letters;
@@ -30,105 +30,137 @@ const PAGE_BYTES: u64 = 8 << 20;
 /// The content of an event is cut here, in bytes.
 const MAX_CONTENT_BYTES: usize = 64 << 10;
 
-/// Handles an operator's request at the owner of a partition.
-pub(in crate::broker) async fn handle_request(
-    context: Arc<BrokerContext>,
-    epoch: OwnedEpoch,
-    body: Bytes,
-) -> Result<Bytes, OwnerError> {
-    let request: TopicOwnerRequest = serde_json::from_slice(&body)
-        .map_err(|_| OwnerError::Unknown("the owner does not know the request".into()))?;
+/// Registers the handlers for an operator's requests to the owner of a partition.
+pub(in crate::broker) fn serve(
+    calls: &mut EpochCalls,
+    context: &Weak<BrokerContext>,
+    epoch: &OwnedEpoch,
+) {
+    calls.serve(epoch, handle_list);
+    calls.serve(epoch, handle_delayed_page);
+    calls.serve(epoch, handle_delayed_event);
+    calls.serve(epoch, handle_page);
+    calls.serve(epoch, handle_event);
+    calls.serve(&(context.clone(), epoch.clone()), handle_seek);
+    calls.serve(&(context.clone(), epoch.clone()), handle_change);
+}
 
+async fn handle_list(
+    epoch: OwnedEpoch,
+    TopicListCall(filter): TopicListCall,
+) -> Result<ListPart, OwnerError> {
     let range = epoch.range();
-    let open_log = |shard: ShardKey| ShardLog {
+    epoch.read(move |reader| list(reader, range, &filter)).await
+}
+
+async fn handle_delayed_page(
+    epoch: OwnedEpoch,
+    DelayedPageCall {
+        topic,
+        after,
+        limit,
+    }: DelayedPageCall,
+) -> Result<PagePart<DelayedAddress>, OwnerError> {
+    let shards = shards_in_range(topic, epoch.range());
+    let limit = limit.clamp(1, MAX_PAGE);
+    epoch
+        .read(move |reader| delayed_page(reader, &shards, after, limit))
+        .await
+}
+
+async fn handle_delayed_event(
+    epoch: OwnedEpoch,
+    DelayedEventCall {
+        topic: [namespace, pubsub, name],
+        event,
+    }: DelayedEventCall,
+) -> Result<Option<EventContent>, OwnerError> {
+    let shard = TopicKey::new(namespace, pubsub, name).shard(event.shard);
+    let found = epoch
+        .read(move |reader| delayed::find(reader, &shard, event))
+        .await?;
+    Ok(found.map(|(record, line)| event_content(record, line)))
+}
+
+async fn handle_page(
+    epoch: OwnedEpoch,
+    EventPageCall {
+        topic,
+        parked_of: parked_group,
+        after,
+        limit,
+    }: EventPageCall,
+) -> Result<PagePart, OwnerError> {
+    let shards = shards_in_range(topic, epoch.range());
+    let limit = limit.clamp(1, MAX_PAGE);
+    epoch
+        .read(move |reader| page(reader, &shards, parked_group.as_deref(), after, limit))
+        .await
+}
+
+async fn handle_event(
+    epoch: OwnedEpoch,
+    EventContentCall {
+        topic: [namespace, pubsub, name],
+        parked_of: parked_group,
+        event,
+    }: EventContentCall,
+) -> Result<Option<EventContent>, OwnerError> {
+    let shard = TopicKey::new(namespace, pubsub, name).shard(event.shard);
+    let found = epoch
+        .read(move |reader| {
+            read_event_lines(reader, &shard, parked_group.as_deref(), event.position, 1)
+        })
+        .await?;
+    let found = found
+        .into_iter()
+        .find(|(stored, _)| stored.position == event.position);
+    Ok(found.map(|(stored, line)| event_content(stored.event, line)))
+}
+
+async fn handle_seek(
+    (context, epoch): (Weak<BrokerContext>, OwnedEpoch),
+    GroupSeekCall { topic, seek }: GroupSeekCall,
+) -> Result<Vec<SeekCounts>, OwnerError> {
+    let mut counts = Vec::new();
+    for log in open_logs(&context, &epoch, topic)? {
+        counts.push(seek.run(&log).await?);
+    }
+    Ok(counts)
+}
+
+async fn handle_change(
+    (context, epoch): (Weak<BrokerContext>, OwnedEpoch),
+    TopicEditCall { topic, edit }: TopicEditCall,
+) -> Result<u64, OwnerError> {
+    let mut count = 0_u64;
+    for log in open_logs(&context, &epoch, topic)? {
+        // Delayed events go first. Otherwise one could be released between the two steps,
+        // and stay.
+        if matches!(edit, TopicEdit::Purge) {
+            count += delayed::purge(&log).await?;
+        }
+        count += change_shard(&log, &edit).await?;
+    }
+    Ok(count)
+}
+
+/// Returns the logs of all shards of the topic that may exist in the partition.
+fn open_logs(
+    context: &Weak<BrokerContext>,
+    epoch: &OwnedEpoch,
+    topic: [String; 3],
+) -> Result<Vec<ShardLog>, OwnerError> {
+    let context = context
+        .upgrade()
+        .ok_or(OwnerError::NotServing(epoch.partition()))?;
+    let open = |shard| ShardLog {
         shard,
         epoch: epoch.clone(),
-        context: context.clone(),
+        context: Arc::clone(&context),
     };
-
-    match request {
-        TopicOwnerRequest::List(filter) => {
-            let part = epoch
-                .read(move |reader| list(reader, range, &filter))
-                .await?;
-            Ok(to_json(&part))
-        }
-        TopicOwnerRequest::DelayedPage {
-            topic,
-            after,
-            limit,
-        } => {
-            let shards = shards_in_range(topic, range);
-            let limit = limit.clamp(1, MAX_PAGE);
-            let part = epoch
-                .read(move |reader| delayed_page(reader, &shards, after, limit))
-                .await?;
-            Ok(to_json(&part))
-        }
-        TopicOwnerRequest::DelayedEvent {
-            topic: [namespace, pubsub, name],
-            event,
-        } => {
-            let shard = TopicKey::new(namespace, pubsub, name).shard(event.shard);
-            let found = epoch
-                .read(move |reader| delayed::find(reader, &shard, event))
-                .await?;
-            Ok(to_json(
-                &found.map(|(record, line)| event_content(record, line)),
-            ))
-        }
-        TopicOwnerRequest::Page {
-            topic,
-            parked_of: parked_group,
-            after,
-            limit,
-        } => {
-            let shards = shards_in_range(topic, range);
-            let limit = limit.clamp(1, MAX_PAGE);
-            let part = epoch
-                .read(move |reader| page(reader, &shards, parked_group.as_deref(), after, limit))
-                .await?;
-            Ok(to_json(&part))
-        }
-        TopicOwnerRequest::Event {
-            topic: [namespace, pubsub, name],
-            parked_of: parked_group,
-            event,
-        } => {
-            let shard = TopicKey::new(namespace, pubsub, name).shard(event.shard);
-            let found = epoch
-                .read(move |reader| {
-                    read_event_lines(reader, &shard, parked_group.as_deref(), event.position, 1)
-                })
-                .await?;
-            let found = found
-                .into_iter()
-                .find(|(stored, _)| stored.position == event.position);
-            Ok(to_json(
-                &found.map(|(stored, line)| event_content(stored.event, line)),
-            ))
-        }
-        TopicOwnerRequest::Seek { topic, seek } => {
-            let mut counts = Vec::new();
-            for shard in shards_in_range(topic, range) {
-                counts.push(seek.run(&open_log(shard)).await?);
-            }
-            Ok(to_json(&counts))
-        }
-        TopicOwnerRequest::Change { topic, edit } => {
-            let mut count = 0_u64;
-            for shard in shards_in_range(topic, range) {
-                let log = open_log(shard);
-                // Delayed events go first. Otherwise one could be released between the two steps,
-                // and stay.
-                if matches!(edit, TopicEdit::Purge) {
-                    count += delayed::purge(&log).await?;
-                }
-                count += change_shard(&log, &edit).await?;
-            }
-            Ok(to_json(&count))
-        }
-    }
+    let shards = shards_in_range(topic, epoch.range());
+    Ok(shards.into_iter().map(open).collect())
 }
 
 /// Returns all shards of the topic that may exist in `range`.

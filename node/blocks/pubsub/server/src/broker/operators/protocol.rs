@@ -1,7 +1,7 @@
 //! The requests of an operator's node to the owners, and the parts that they respond with.
 
-use bytes::Bytes;
-use callboard_admin::topics::{EventLine, EventPage, TopicLine};
+use callboard_actors::owner::Error as OwnerError;
+use callboard_admin::topics::{EventContent, EventLine, EventPage, SeekCounts, TopicLine};
 use callboard_types::covers;
 use serde::{Deserialize, Serialize};
 
@@ -64,39 +64,65 @@ pub enum TopicEdit {
     },
 }
 
-/// An operator's request to the owner of a partition. A topic is its namespace, component and name.
+// In these requests, a topic is its namespace, component and name.
+callboard_network::declare_calls! {
+    "pubsub-list": TopicListCall => ListPart, OwnerError;
+    "pubsub-delayed-page": DelayedPageCall => PagePart<DelayedAddress>, OwnerError;
+    "pubsub-delayed-event": DelayedEventCall => Option<EventContent>, OwnerError;
+    "pubsub-page": EventPageCall => PagePart, OwnerError;
+    "pubsub-event": EventContentCall => Option<EventContent>, OwnerError;
+    "pubsub-seek": GroupSeekCall => Vec<SeekCounts>, OwnerError;
+    "pubsub-change": TopicEditCall => u64, OwnerError;
+}
+
+/// Lists topics.
 #[derive(Serialize, Deserialize)]
-pub(super) enum TopicOwnerRequest {
-    /// The response is a [`ListPart`].
-    List(TopicFilter),
-    /// The response is a [`PagePart`].
-    DelayedPage {
-        topic: [String; 3],
-        after: Option<DelayedAddress>,
-        limit: usize,
-    },
-    /// The response is an `EventContent` or `null`.
-    DelayedEvent {
-        topic: [String; 3],
-        event: DelayedAddress,
-    },
-    /// The response is a [`PagePart`].
-    Page {
-        topic: [String; 3],
-        parked_of: Option<String>,
-        after: Option<EventAddress>,
-        limit: usize,
-    },
-    /// The response is an `EventContent` or `null`.
-    Event {
-        topic: [String; 3],
-        parked_of: Option<String>,
-        event: EventAddress,
-    },
-    /// The response is a list of `SeekCounts`: one for each shard.
-    Seek { topic: [String; 3], seek: GroupSeek },
-    /// The response is the number of events.
-    Change { topic: [String; 3], edit: TopicEdit },
+pub(super) struct TopicListCall(pub TopicFilter);
+
+/// Lists delayed events.
+#[derive(Serialize, Deserialize)]
+pub(super) struct DelayedPageCall {
+    pub topic: [String; 3],
+    pub after: Option<DelayedAddress>,
+    pub limit: usize,
+}
+
+/// Reads one delayed event.
+#[derive(Serialize, Deserialize)]
+pub(super) struct DelayedEventCall {
+    pub topic: [String; 3],
+    pub event: DelayedAddress,
+}
+
+/// Lists kept or parked events.
+#[derive(Serialize, Deserialize)]
+pub(super) struct EventPageCall {
+    pub topic: [String; 3],
+    pub parked_of: Option<String>,
+    pub after: Option<EventAddress>,
+    pub limit: usize,
+}
+
+/// Reads one kept or parked event.
+#[derive(Serialize, Deserialize)]
+pub(super) struct EventContentCall {
+    pub topic: [String; 3],
+    pub parked_of: Option<String>,
+    pub event: EventAddress,
+}
+
+/// Moves a group. The response has the counts of each shard.
+#[derive(Serialize, Deserialize)]
+pub(super) struct GroupSeekCall {
+    pub topic: [String; 3],
+    pub seek: GroupSeek,
+}
+
+/// Edits a topic. The response is the number of events.
+#[derive(Serialize, Deserialize)]
+pub(super) struct TopicEditCall {
+    pub topic: [String; 3],
+    pub edit: TopicEdit,
 }
 
 /// One partition's part of the list of topics.
@@ -180,10 +206,6 @@ pub(super) fn merge_into_page<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usi
         events: events.into_iter().map(|(_, line)| line).collect(),
         next,
     }
-}
-
-pub(super) fn to_json(value: &impl Serialize) -> Bytes {
-    serde_json::to_vec(value).unwrap_or_default().into()
 }
 
 #[cfg(test)]
