@@ -121,12 +121,16 @@ impl AppWrites {
         // Use the instance that sent the request. The app may have restarted while the write was
         // queued, and may have a new instance of the actor.
         let instance = self.host.instance(actor);
-        let origin = self.origin(actor, source, WriteTarget::State)?;
-        if let WriteSource::App(context) = source
-            && self.host.handlers().is_in_doubt(actor, context)
-        {
-            self.tasks.problems().record(writes_in_doubt(actor), 1);
-        }
+        let origin = match source {
+            WriteSource::App(context) => {
+                let write = self.host.handlers().check_state_write(actor, context)?;
+                if write.is_in_doubt {
+                    self.tasks.problems().record(writes_in_doubt(actor), 1);
+                }
+                write.origin
+            }
+            WriteSource::Node => WriteOrigin::OtherTrace,
+        };
 
         if self.stop.is_closed() {
             return Box::pin(self.save_during_shutdown(actor, origin, ops, now)).await;

@@ -131,12 +131,19 @@ impl AppHandlers {
             .origin(actor, context, target, || self.now())
     }
 
-    /// Whether a write may come from a disconnected handler. See [`HandlerTable::is_in_doubt`].
-    pub fn is_in_doubt(&self, actor: &ActorKey, context: TurnContext) -> bool {
-        self.list
-            .lock()
-            .table
-            .is_in_doubt(actor, context, || self.now())
+    /// Checks a state write of the app under one lock. See [`HandlerTable::origin`] and
+    /// [`HandlerTable::is_in_doubt`].
+    pub fn check_state_write(
+        &self,
+        actor: &ActorKey,
+        context: TurnContext,
+    ) -> Result<CheckedStateWrite, OrphanWrite> {
+        let list = self.list.lock();
+        let now = || self.now();
+        Ok(CheckedStateWrite {
+            origin: list.table.origin(actor, context, WriteTarget::State, now)?,
+            is_in_doubt: list.table.is_in_doubt(actor, context, now),
+        })
     }
 
     /// Returns the actor whose running, gated turn this span belongs to. See
@@ -215,6 +222,13 @@ impl HandlerEnd {
             _ => Self::Complete,
         }
     }
+}
+
+/// What the handler table knows about a state write that it accepts.
+pub(crate) struct CheckedStateWrite {
+    pub origin: WriteOrigin,
+    /// Whether the write may come from a disconnected handler.
+    pub is_in_doubt: bool,
 }
 
 /// A handler whose response the host waits for. If this is dropped before its end, the handler is
