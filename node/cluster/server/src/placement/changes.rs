@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use crate::joined_node::JoinedNode;
 
 /// The maximum time between two rounds.
-const POLL_INTERVAL: Duration = Duration::from_millis(400);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Waits at most [`POLL_INTERVAL`] for a change of the groups or the table. Returns `false` if the
 /// node is stopping.

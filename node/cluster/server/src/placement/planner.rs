@@ -12,12 +12,12 @@ use callboard_cluster_core::placement::{
 };
 use callboard_cluster_core::voters;
 use callboard_machine::meta::{
-    MetaCommand, MetaState, PartitionRecord, ReplicaPlacement, StoredRole,
+    MetaCommand, MetaResponse, MetaState, PartitionRecord, ReplicaPlacement, StoredRole,
 };
 use callboard_raft::GroupStatus;
-use callboard_types::{GroupId, NodeId};
+use callboard_types::{Backoff, GroupId, NodeId};
 
-use super::changes::wait_for_change;
+use super::changes::{POLL_INTERVAL, wait_for_change};
 use super::gossiped::GossipedNodes;
 use super::leadership::GroupLeadership;
 use super::registry::next_registry_row;
@@ -29,6 +29,9 @@ use crate::meta_records::is_replaced;
 /// A node that gossip has not seen for this long is lost: other nodes get replicas in place of its
 /// own.
 const LOST_AFTER: Duration = Duration::from_secs(300);
+
+/// The delay after a first rejection. It is short, because the local table may only have lagged.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// Proposes the rows of the meta group, of the partitions and of the registry's group.
 pub struct PlacementPlanner {
@@ -48,6 +51,7 @@ impl PlacementPlanner {
         });
         let mut voter_liveness = LivenessTracker::new(voters::LIVENESS);
         let mut changes = self.joined.groups().changes();
+        let mut backoff = rejection_backoff();
 
         loop {
             let state = self.joined.meta.state();
@@ -65,10 +69,23 @@ impl PlacementPlanner {
             {
                 let response = self.joined.meta.propose(command).await;
                 tracing::debug!(answer = ?response, "the placement table changes");
-                tokio::task::yield_now().await;
+
+                // An error is a timeout, so it needs no further delay.
+                let delay = response
+                    .ok()
+                    .and_then(|response| delay_after(&response, &mut backoff));
+                match delay {
+                    Some(delay) => tokio::select! {
+                        biased;
+                        () = self.joined.tasks().stopping() => return,
+                        () = tokio::time::sleep(delay) => {}
+                    },
+                    None => tokio::task::yield_now().await,
+                }
                 continue;
             }
 
+            backoff.reset();
             if !wait_for_change(&self.joined, &mut changes).await {
                 return;
             }
@@ -221,6 +238,26 @@ impl PlacementPlanner {
     }
 }
 
+/// Creates the backoff for rejected commands. At its maximum, the planner still observes gossip as
+/// often as when it is idle.
+fn rejection_backoff() -> Backoff {
+    Backoff::new(MIN_RETRY_DELAY, POLL_INTERVAL)
+}
+
+/// Returns how long the next round waits after this response.
+///
+/// A rejection leaves the table unchanged, so the next round may propose the same command. Each
+/// attempt is a synced entry in the meta log.
+fn delay_after(response: &MetaResponse, backoff: &mut Backoff) -> Option<Duration> {
+    match response {
+        MetaResponse::Done => {
+            backoff.reset();
+            None
+        }
+        MetaResponse::Rejected(_) => Some(backoff.next_delay()),
+    }
+}
+
 /// Returns the command that unregisters a node that has long been down and holds no replica.
 ///
 /// Otherwise apps that come and go, each with a node of its own, would make the registry grow for
@@ -242,4 +279,26 @@ pub fn next_node_removal(
         .copied()
         .find(|node| is_lost(*node) && !holds(*node))?;
     Some(MetaCommand::RemoveNode { node })
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_machine::meta::MetaRejection;
+
+    use super::*;
+
+    #[test]
+    fn rejections_slow_the_planner_down_until_a_command_succeeds() {
+        let rejected = MetaResponse::Rejected(MetaRejection::NotBootstrapped);
+        let mut backoff = rejection_backoff();
+
+        let delays: Vec<_> = (0..12)
+            .map(|_| delay_after(&rejected, &mut backoff))
+            .collect();
+        assert_eq!(delays[0], Some(MIN_RETRY_DELAY));
+        assert_eq!(delays[11], Some(POLL_INTERVAL));
+
+        assert_eq!(delay_after(&MetaResponse::Done, &mut backoff), None);
+        assert_eq!(delay_after(&rejected, &mut backoff), Some(MIN_RETRY_DELAY));
+    }
 }
