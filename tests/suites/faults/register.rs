@@ -147,21 +147,25 @@ impl Turns {
 
             turns.retain(|turn| turn.acknowledged.is_some());
             turns.sort_by_key(|turn| turn.begun);
-            overlaps.extend(turns.windows(2).filter_map(|pair| {
-                let until = pair[0]
+            for (index, earlier) in turns.iter().enumerate() {
+                let until = earlier
                     .acknowledged
-                    .filter(|until| *until > pair[1].begun)?;
-                if has_seen(&predecessors, pair[1].former, pair[0].value) {
-                    return None;
-                }
+                    .expect("only acknowledged turns are left");
+                let concurrent = turns[index + 1..]
+                    .iter()
+                    .take_while(|later| later.begun < until)
+                    .filter(|later| !has_seen(&predecessors, later.former, earlier.value));
 
-                let overlap = until - pair[1].begun;
-                let Turn { actor, app, .. } = &pair[1];
-                Some(format!(
-                    "{actor}: a turn of app {app} began {overlap:?} before that of app {} wrote",
-                    pair[0].app
-                ))
-            }));
+                overlaps.extend(concurrent.map(|later| {
+                    let overlap = until - later.begun;
+                    let Turn { actor, app, .. } = later;
+                    format!(
+                        "{actor}: a turn of app {app} began {overlap:?} before that of app {} \
+                         wrote",
+                        earlier.app
+                    )
+                }));
+            }
         }
         overlaps
     }
@@ -267,5 +271,34 @@ pub async fn read(
             }
         }
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_turn_is_compared_with_all_turns_that_begin_before_its_acknowledgement() {
+        let start = Instant::now();
+        // Each app runs one turn, and writes its own number.
+        let turn = |app: usize, former: u64, millis: std::ops::Range<u64>| Turn {
+            actor: "felix".to_owned(),
+            app,
+            begun: start + Duration::from_millis(millis.start),
+            former: Some(former),
+            value: app as u64,
+            acknowledged: Some(start + Duration::from_millis(millis.end)),
+        };
+        let overlaps_with = |third: Turn| {
+            let turns = vec![turn(1, 0, 0..100), turn(2, 1, 10..20), third];
+            Turns(Arc::new(Mutex::new(turns))).overlaps()
+        };
+
+        assert!(overlaps_with(turn(3, 2, 30..40)).is_empty());
+        assert_eq!(
+            overlaps_with(turn(3, 0, 30..40)),
+            ["felix: a turn of app 3 began 70ms before that of app 1 wrote"]
+        );
     }
 }
