@@ -257,11 +257,23 @@ async fn measure_node_publishes(
             run.connections,
         )
     });
-    let median = |rounds: &mut [ScenarioRun]| {
-        rounds.sort_by(|a, b| a.throughput.total_cmp(&b.throughput));
-        rounds[ROUNDS / 2].clone()
-    };
-    Ok(runs.chunks_exact_mut(ROUNDS).map(median).collect())
+    Ok(runs
+        .chunks_exact_mut(ROUNDS)
+        .map(summarize_rounds)
+        .collect())
+}
+
+/// Returns the round with the median throughput, with the errors of all rounds.
+fn summarize_rounds(rounds: &mut [ScenarioRun]) -> ScenarioRun {
+    rounds.sort_by(|a, b| a.throughput.total_cmp(&b.throughput));
+    let mut summary = rounds[rounds.len() / 2].clone();
+
+    summary.errors = rounds.iter().map(|round| round.errors).sum();
+    summary.refused.clear();
+    for (status, count) in rounds.iter().flat_map(|round| &round.refused) {
+        *summary.refused.entry(*status).or_default() += count;
+    }
+    summary
 }
 
 /// Builds the name and the requests of each throughput scenario.
@@ -572,6 +584,21 @@ fn derive_figures(runs: &[ScenarioRun], sync_us: Option<f64>) -> Vec<DerivedFigu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_errors_of_all_rounds_are_reported_with_the_median_rate() {
+        let round = |throughput: f64, errors: u64| ScenarioRun {
+            throughput,
+            errors,
+            refused: [(503, errors)].into(),
+            ..ScenarioRun::from_outcome(PUBLISH, 1, ArrivalModel::Closed, &LoadOutcome::default())
+        };
+
+        let summary = summarize_rounds(&mut [round(900.0, 1), round(10.0, 7), round(800.0, 0)]);
+        assert_eq!(summary.throughput, 800.0);
+        assert_eq!(summary.errors, 8);
+        assert_eq!(summary.refused[&503], 8);
+    }
 
     #[test]
     fn bulk_publishes_are_compared_by_their_events() {
