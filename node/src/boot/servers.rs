@@ -12,8 +12,8 @@ use callboard_console::ConsoleServer;
 use callboard_http::error::text;
 use callboard_http::server::tls::{self, TlsAcceptor};
 use callboard_http::server::{
-    ConnectionTransport, HttpServer, PortGroup, RequestHandler, ServedResponse, ServerLimits,
-    ServerProtocols,
+    ConnectionTransport, HttpServer, PortGroup, RequestHandler, ResponseFuture, ServedResponse,
+    ServerLimits, ServerProtocols,
 };
 use callboard_http::sites::{LinkUse, SiteRules};
 use callboard_ingress_server::quotas::QuotaCounts;
@@ -22,7 +22,7 @@ use callboard_invoke::endpoint::AppEndpoint;
 use callboard_os::listeners::{BoundListeners, UnixSocket};
 use callboard_telemetry::metrics::{Metrics, MetricsPort};
 use http::header::{ACCEPT_LANGUAGE, HOST, LOCATION};
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, StatusCode};
 use hyper::body::Incoming;
 
 use super::engine_ports::EngineListeners;
@@ -387,20 +387,23 @@ struct ConsolePort {
 }
 
 impl RequestHandler for ConsolePort {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
-        if self.transport != ConnectionTransport::Exposed {
-            return self.console.handle(request).await;
-        }
+    fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+        Box::pin(async move {
+            if self.transport != ConnectionTransport::Exposed {
+                return self.console.handle(request).await;
+            }
 
-        let message =
-            "other machines must use this console over TLS: write https:// in its address";
-        let mut response = text(StatusCode::FORBIDDEN, message);
-        if let Some(location) = https_address(&request).filter(|_| request.method() == Method::GET)
-        {
-            *response.status_mut() = StatusCode::FOUND;
-            response.headers_mut().insert(LOCATION, location);
-        }
-        response.map(ServedResponse::from)
+            let message =
+                "other machines must use this console over TLS: write https:// in its address";
+            let mut response = text(StatusCode::FORBIDDEN, message);
+            if let Some(location) =
+                https_address(&request).filter(|_| request.method() == Method::GET)
+            {
+                *response.status_mut() = StatusCode::FOUND;
+                response.headers_mut().insert(LOCATION, location);
+            }
+            response.map(ServedResponse::from)
+        })
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
@@ -432,14 +435,16 @@ struct MonitoringPort<H> {
 }
 
 impl<H: RequestHandler> RequestHandler for MonitoringPort<H> {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
-        let (head, body) = request.into_parts();
-        if head.headers.contains_key(ACCEPT_LANGUAGE)
-            && let Some(refusal) = self.sites.refusal(self.client, &head, LinkUse::Allowed)
-        {
-            return text(StatusCode::FORBIDDEN, refusal.to_string()).map(ServedResponse::from);
-        }
-        self.handler.handle(Request::from_parts(head, body)).await
+    fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+        Box::pin(async move {
+            let (head, body) = request.into_parts();
+            if head.headers.contains_key(ACCEPT_LANGUAGE)
+                && let Some(refusal) = self.sites.refusal(self.client, &head, LinkUse::Allowed)
+            {
+                return text(StatusCode::FORBIDDEN, refusal.to_string()).map(ServedResponse::from);
+            }
+            self.handler.handle(Request::from_parts(head, body)).await
+        })
     }
 
     fn connected(&self, client: SocketAddr) -> Self {

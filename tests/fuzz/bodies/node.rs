@@ -38,7 +38,7 @@ use callboard_http::fuzzing::{
 };
 use callboard_http::grpc::frame;
 use callboard_http::server::{
-    HttpServer, RequestHandler, ServedResponse, ServerLimits, ServerProtocols,
+    HttpServer, RequestHandler, ResponseFuture, ServedResponse, ServerLimits, ServerProtocols,
 };
 use callboard_http::trace_context::{BAGGAGE, SpanContext, TRACEPARENT, TRACESTATE, accept};
 use callboard_invoke::fuzzing::{ExternalClient, join_url, resolve, wants_events};
@@ -205,12 +205,14 @@ pub fn server_connection(data: &[u8]) {
     struct Echo;
 
     impl RequestHandler for Echo {
-        async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
-            let (head, body) = request.into_parts();
-            let body = Body::incoming(body, head.version, MAX_BODY)
-                .collect(MAX_BODY)
-                .await;
-            Response::new(ServedResponse::from(Body::full(body.unwrap_or_default())))
+        fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+            Box::pin(async move {
+                let (head, body) = request.into_parts();
+                let body = Body::incoming(body, head.version, MAX_BODY)
+                    .collect(MAX_BODY)
+                    .await;
+                Response::new(ServedResponse::from(Body::full(body.unwrap_or_default())))
+            })
         }
     }
 

@@ -14,7 +14,7 @@ use callboard_base::shares::client_network;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER, text};
 use callboard_http::internal_headers;
-use callboard_http::server::{RequestHandler, ServedResponse};
+use callboard_http::server::{RequestHandler, ResponseFuture, ServedResponse};
 use callboard_http::sites::{LinkUse, SiteRules};
 use callboard_registry_server::ServiceRegistry;
 use http::{Request, Response, StatusCode};
@@ -43,7 +43,20 @@ pub struct AppEndpoint {
 impl RequestHandler for AppEndpoint {
     const IS_PUBLISHED: bool = true;
 
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
+    fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+        Box::pin(self.serve_request(request))
+    }
+
+    fn connected(&self, client: SocketAddr) -> Self {
+        Self {
+            client: client.ip(),
+            ..self.clone()
+        }
+    }
+}
+
+impl AppEndpoint {
+    async fn serve_request(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         let inner = &self.invoker.inner;
         let permits = inner
             .client_calls
@@ -75,13 +88,6 @@ impl RequestHandler for AppEndpoint {
             body,
             slot: Some(slot),
         })
-    }
-
-    fn connected(&self, client: SocketAddr) -> Self {
-        Self {
-            client: client.ip(),
-            ..self.clone()
-        }
     }
 }
 

@@ -27,7 +27,7 @@ use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, text};
 use callboard_http::grpc::headers::{is_grpc, read_trace};
 use callboard_http::grpc::{Code, GrpcStatus, frame, status};
-use callboard_http::server::{RequestHandler, ServedResponse};
+use callboard_http::server::{RequestHandler, ResponseFuture, ServedResponse};
 use callboard_http::trace_context;
 use callboard_http::trace_context::InvalidTraceHeaders;
 use callboard_invoke::ServiceInvoker;
@@ -89,7 +89,20 @@ impl GrpcApi {
 }
 
 impl RequestHandler for GrpcApi {
-    async fn handle(&self, mut request: Request<Incoming>) -> Response<ServedResponse> {
+    fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+        Box::pin(self.serve_request(request))
+    }
+
+    fn connected(&self, client: SocketAddr) -> Self {
+        Self {
+            client: Some(client),
+            ..self.clone()
+        }
+    }
+}
+
+impl GrpcApi {
+    async fn serve_request(&self, mut request: Request<Incoming>) -> Response<ServedResponse> {
         let content_type = request.headers().get(CONTENT_TYPE);
         let Some(content_type) = content_type.filter(|value| is_grpc(value)).cloned() else {
             return text(
@@ -159,13 +172,6 @@ impl RequestHandler for GrpcApi {
             body: body.observed(move |frame| rpc.observe_frame(frame)),
             slot,
         })
-    }
-
-    fn connected(&self, client: SocketAddr) -> Self {
-        Self {
-            client: Some(client),
-            ..self.clone()
-        }
     }
 }
 

@@ -25,10 +25,10 @@ use std::sync::Arc;
 use body::Body;
 use callboard_admin::AdminRoute;
 use callboard_console::ConsoleBackend;
-use callboard_handler::NodePhase;
+use callboard_handler::{NodePhase};
 use callboard_handler::large_requests::{self, ParsedPart};
-use callboard_handler::path::RouteError;
-use callboard_http::server::{ConnectionTransport, RequestHandler, ServedResponse};
+use callboard_handler::path::{RouteError};
+use callboard_http::server::{ConnectionTransport, RequestHandler, ServedResponse, ResponseFuture};
 use callboard_http::sites::SiteRules;
 use callboard_http::{body, error};
 use callboard_invoke::ServiceInvoker;
@@ -135,10 +135,7 @@ impl HttpApi {
 }
 
 impl RequestHandler for HttpApi {
-    fn handle(
-        &self,
-        mut request: Request<Incoming>,
-    ) -> impl Future<Output = Response<ServedResponse>> + Send {
+    fn handle(&self, mut request: Request<Incoming>) -> ResponseFuture<'_> {
         // An extension costs allocations, so the calls of the node's own app get none.
         if self.transport != ConnectionTransport::Clear {
             request.extensions_mut().insert(self.transport);
@@ -146,7 +143,7 @@ impl RequestHandler for HttpApi {
 
         let inner = &self.inner;
         let client = self.client;
-        inner
+        let response = inner
             .middleware
             .serve(request, client, move |routed, request| {
                 let large_part = routed
@@ -160,7 +157,8 @@ impl RequestHandler for HttpApi {
                     }
                     None => Either::Right(inner.dispatch(routed, client, request)),
                 }
-            })
+            });
+        Box::pin(response)
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
@@ -183,7 +181,13 @@ pub struct PublicApi {
 }
 
 impl RequestHandler for PublicApi {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
+    fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+        Box::pin(self.serve_request(request))
+    }
+}
+
+impl PublicApi {
+    async fn serve_request(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         let inner = &self.inner;
         let response = match route::route(request.method(), request.uri().path()) {
             Ok(ApiRoute::Metadata) => inner.metadata(),

@@ -11,7 +11,7 @@ use callboard_base::tasks::Tasks;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::server::tls::TlsAcceptor;
 use callboard_http::server::{
-    HttpServer, RequestHandler, ServedResponse, ServerLimits, ServerProtocols,
+    HttpServer, RequestHandler, ResponseFuture, ServedResponse, ServerLimits, ServerProtocols,
 };
 use callboard_os::listeners::BoundListeners;
 use http::header::{CONNECTION, HeaderValue, RETRY_AFTER};
@@ -29,7 +29,13 @@ struct StartupResponder {
 }
 
 impl RequestHandler for StartupResponder {
-    async fn handle(&self, _request: Request<Incoming>) -> Response<ServedResponse> {
+    fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+        Box::pin(self.serve_request(request))
+    }
+}
+
+impl StartupResponder {
+    async fn serve_request(&self, _request: Request<Incoming>) -> Response<ServedResponse> {
         let message = match &*self.blocker.borrow() {
             Some(blocker) => format!("the node is starting: {blocker}"),
             None => "the node is starting and waits for other nodes of its cluster: its log says \

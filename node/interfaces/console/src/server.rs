@@ -10,8 +10,7 @@ use callboard_admin::cluster::{ConsoleEntry, ConsoleRole};
 use callboard_admin::requests::GetConsole;
 use callboard_http::body::Body;
 use callboard_http::error::{json, no_content, text};
-use callboard_http::server::{RequestHandler, ServedResponse};
-use futures_util::future::BoxFuture;
+use callboard_http::server::{RequestHandler, ResponseFuture, ServedResponse};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
@@ -72,12 +71,12 @@ pub struct ConsoleServer {
 }
 
 impl RequestHandler for ConsoleServer {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
-        let (head, incoming) = request.into_parts();
-        let (body, _until_response) = Body::received(incoming, head.version, MAX_FORM_BYTES);
-        self.boxed_response(head, body)
-            .await
-            .map(ServedResponse::from)
+    fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+        Box::pin(async move {
+            let (head, incoming) = request.into_parts();
+            let (body, _until_response) = Body::received(incoming, head.version, MAX_FORM_BYTES);
+            self.respond(head, body).await.map(ServedResponse::from)
+        })
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
@@ -89,12 +88,6 @@ impl RequestHandler for ConsoleServer {
 }
 
 impl ConsoleServer {
-    /// Boxes the response future, so that the pages are compiled in this crate and not in the one
-    /// that serves them.
-    fn boxed_response(&self, head: Parts, body: Body) -> BoxFuture<'_, Response<Body>> {
-        Box::pin(self.respond(head, body))
-    }
-
     /// Creates a server with a random page token.
     ///
     /// `allowed_hosts` lists the host names, besides the machine's own, under which a browser on

@@ -45,7 +45,8 @@ use tokio::net::UnixListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-pub use self::handler::{RequestHandler, ServedResponse};
+use self::handler::ErasedHandler;
+pub use self::handler::{RequestHandler, ResponseFuture, ServedResponse};
 pub use self::limits::{ServerLimits, ServerProtocols};
 use self::shared::ServerShared;
 pub use self::stream::ConnectionTransport;
@@ -123,7 +124,7 @@ impl HttpServer {
         listener: impl Into<BoundTcp>,
         handler: H,
     ) -> io::Result<()> {
-        self.spawn_accept_loop(name, listener.into().start()?, handler);
+        self.spawn_accept_loop(name, listener.into().start()?, ErasedHandler::new(handler));
         Ok(())
     }
 
@@ -145,7 +146,7 @@ impl HttpServer {
                 listener: listener.into().start()?,
                 acceptor,
             },
-            handler,
+            ErasedHandler::new(handler),
         );
         Ok(())
     }
@@ -171,7 +172,11 @@ impl HttpServer {
             listener: listener.into().start()?,
             acceptor,
         };
-        self.spawn_accept_loop(name, OptionalTlsListener(listener), handler);
+        self.spawn_accept_loop(
+            name,
+            OptionalTlsListener(listener),
+            ErasedHandler::new(handler),
+        );
         Ok(())
     }
 
@@ -187,7 +192,11 @@ impl HttpServer {
         handler: H,
     ) -> io::Result<()> {
         listener.set_nonblocking(true)?;
-        self.spawn_accept_loop(name, UnixListener::from_std(listener)?, handler);
+        self.spawn_accept_loop(
+            name,
+            UnixListener::from_std(listener)?,
+            ErasedHandler::new(handler),
+        );
         Ok(())
     }
 
@@ -206,6 +215,7 @@ impl HttpServer {
         handler: H,
     ) -> io::Result<()> {
         let listener = listener.start()?;
+        let handler = ErasedHandler::new(handler);
         match acceptor {
             Some(acceptor) => {
                 self.shared
@@ -238,11 +248,11 @@ impl HttpServer {
         busy_connections
     }
 
-    fn spawn_accept_loop<L: AcceptConnections, H: RequestHandler>(
+    fn spawn_accept_loop<L: AcceptConnections>(
         &self,
         name: &'static str,
         listener: L,
-        handler: H,
+        handler: ErasedHandler,
     ) {
         let shared = self.shared.clone();
         self.shared
@@ -257,10 +267,10 @@ impl HttpServer {
 }
 
 impl ServerShared {
-    async fn accept_until_closed<L: AcceptConnections, H: RequestHandler>(
+    async fn accept_until_closed<L: AcceptConnections>(
         self: &Arc<Self>,
         listener: L,
-        handler: H,
+        handler: ErasedHandler,
     ) {
         tokio::select! {
             biased;
@@ -270,16 +280,16 @@ impl ServerShared {
         }
     }
 
-    async fn accept_loop<L: AcceptConnections, H: RequestHandler>(
+    async fn accept_loop<L: AcceptConnections>(
         self: &Arc<Self>,
         listener: &L,
-        handler: &H,
+        handler: &ErasedHandler,
     ) {
         loop {
             match listener.next().await {
                 Ok((stream, client)) => {
                     let slot = self.table.admit(client.ip()).await;
-                    self.on_connection(stream, slot, handler.connected(client));
+                    self.on_connection(Box::new(stream), slot, handler.connected(client));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
@@ -290,11 +300,11 @@ impl ServerShared {
     }
 
     /// Spawns a task that serves the connection, or refuses it if it has no slot.
-    fn on_connection<S: ServerStream, H: RequestHandler>(
+    fn on_connection(
         self: &Arc<Self>,
-        stream: S,
+        stream: Box<dyn ServerStream>,
         slot: Option<ConnectionSlot>,
-        handler: H,
+        handler: ErasedHandler,
     ) {
         match slot.zip(self.connections.try_acquire()) {
             Some((slot, count_guard)) => {
@@ -314,7 +324,7 @@ impl ServerShared {
 
 /// Responds that there are too many connections. Reads first, because closing a socket with unread
 /// data would discard the response.
-async fn refuse<S: ServerStream>(mut stream: S, _count_guard: OpenCount) {
+async fn refuse(mut stream: Box<dyn ServerStream>, _count_guard: OpenCount) {
     let respond = async {
         let mut request = [0; 4096];
         let _read = stream.read(&mut request).await?;

@@ -21,7 +21,7 @@ use std::time::Duration;
 use callboard_config::metrics::MetricsSpec;
 use callboard_http::body::Body;
 use callboard_http::error::text;
-use callboard_http::server::{RequestHandler, ServedResponse};
+use callboard_http::server::{RequestHandler, ResponseFuture, ServedResponse};
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -228,16 +228,18 @@ pub fn seconds_histogram(name: &str, help: &str) -> HistogramOpts {
 pub struct MetricsPort(pub Arc<Metrics>);
 
 impl RequestHandler for MetricsPort {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
-        let is_read = request.method() == Method::GET || request.method() == Method::HEAD;
-        if !is_read || !matches!(request.uri().path(), "/" | "/metrics") {
-            return text(
-                StatusCode::NOT_FOUND,
-                "not found; the metrics are at /metrics\n",
-            )
-            .map(ServedResponse::from);
-        }
-        self.0.page().map(ServedResponse::from)
+    fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+        Box::pin(async move {
+            let is_read = request.method() == Method::GET || request.method() == Method::HEAD;
+            if !is_read || !matches!(request.uri().path(), "/" | "/metrics") {
+                return text(
+                    StatusCode::NOT_FOUND,
+                    "not found; the metrics are at /metrics\n",
+                )
+                .map(ServedResponse::from);
+            }
+            self.0.page().map(ServedResponse::from)
+        })
     }
 }
 

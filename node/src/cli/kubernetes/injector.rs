@@ -19,7 +19,7 @@ use callboard_config::ServerCertificate;
 use callboard_http::body::Body;
 use callboard_http::error;
 use callboard_http::server::{
-    HttpServer, RequestHandler, ServedResponse, ServerLimits, ServerProtocols, tls,
+    HttpServer, RequestHandler, ResponseFuture, ServedResponse, ServerLimits, ServerProtocols, tls,
 };
 use callboard_util::work::parse_json;
 use clap::Args;
@@ -113,7 +113,13 @@ pub async fn run(args: InjectorArgs, shutdown: &ShutdownSignal) -> anyhow::Resul
 struct InjectorWebhook(Arc<SidecarSettings>);
 
 impl RequestHandler for InjectorWebhook {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
+    fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+        Box::pin(self.serve_request(request))
+    }
+}
+
+impl InjectorWebhook {
+    async fn serve_request(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         let (head, body) = request.into_parts();
         let response = match (head.method.as_str(), head.uri.path()) {
             ("GET", "/healthz") => error::no_content(),

@@ -7,7 +7,7 @@ use callboard_base::clock;
 use callboard_base::shares::{RequestShares, client_network};
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER};
-use callboard_http::server::{OpenCounter, RequestHandler, ServedResponse};
+use callboard_http::server::{OpenCounter, RequestHandler, ResponseFuture, ServedResponse};
 use callboard_http::tunnel;
 use callboard_ingress_core::fault::FlowFault;
 use callboard_ingress_core::flow::ClientRequest;
@@ -70,7 +70,20 @@ impl IngressServer {
 impl RequestHandler for IngressServer {
     const IS_PUBLISHED: bool = true;
 
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
+    fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+        Box::pin(self.serve_request(request))
+    }
+
+    fn connected(&self, client: SocketAddr) -> Self {
+        Self {
+            client: (client.ip().to_canonical(), client.port()).into(),
+            ..self.clone()
+        }
+    }
+}
+
+impl IngressServer {
+    async fn serve_request(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         let started = clock::monotonic();
         let slot = self.slots.try_acquire();
         let request_line = tracing::enabled!(target: "access", tracing::Level::DEBUG)
@@ -96,13 +109,6 @@ impl RequestHandler for IngressServer {
         }
 
         response.map(|body| ServedResponse { body, slot })
-    }
-
-    fn connected(&self, client: SocketAddr) -> Self {
-        Self {
-            client: (client.ip().to_canonical(), client.port()).into(),
-            ..self.clone()
-        }
     }
 }
 

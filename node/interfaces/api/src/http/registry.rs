@@ -18,7 +18,7 @@ use callboard_http::body::Body;
 use callboard_http::compression::{accepts_gzip, gzip};
 use callboard_http::error::text;
 use callboard_http::grpc::{Code, GrpcStatus};
-use callboard_http::server::{OpenCount, RequestHandler, ServedResponse};
+use callboard_http::server::{OpenCount, RequestHandler, ResponseFuture, ServedResponse};
 use callboard_http::sites::{LinkUse, SiteRules};
 use callboard_registry_core::engine_ports::EnginePort;
 use callboard_registry_core::{ErrorCode, RegistryRequest, refusal};
@@ -111,7 +111,20 @@ impl RegistryApi {
 }
 
 impl RequestHandler for RegistryApi {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
+    fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+        Box::pin(self.serve_request(request))
+    }
+
+    fn connected(&self, client: SocketAddr) -> Self {
+        Self {
+            client: client.ip(),
+            ..self.clone()
+        }
+    }
+}
+
+impl RegistryApi {
+    async fn serve_request(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         let started = clock::monotonic();
         let slot = self.admit(request.headers());
         let (head, body) = request.into_parts();
@@ -148,13 +161,6 @@ impl RequestHandler for RegistryApi {
             .record(response.status(), elapsed);
         response.map(|body| ServedResponse { body, slot })
     }
-
-    fn connected(&self, client: SocketAddr) -> Self {
-        Self {
-            client: client.ip(),
-            ..self.clone()
-        }
-    }
 }
 
 /// The registry at `--nacos-port` + 1000.
@@ -165,7 +171,17 @@ pub struct NacosApi {
 }
 
 impl RequestHandler for NacosApi {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
+    fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+        Box::pin(self.serve_request(request))
+    }
+
+    fn connected(&self, client: SocketAddr) -> Self {
+        self.api.connected(client).for_nacos()
+    }
+}
+
+impl NacosApi {
+    async fn serve_request(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         let Self { api, connection } = self;
         let started = clock::monotonic();
         let slot = api.admit(request.headers());
@@ -191,10 +207,6 @@ impl RequestHandler for NacosApi {
             slot: slot.filter(|_| body.length_in_memory().is_some()),
             body,
         })
-    }
-
-    fn connected(&self, client: SocketAddr) -> Self {
-        self.api.connected(client).for_nacos()
     }
 }
 

@@ -23,15 +23,14 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use super::activity::{ConnectionActivity, ConnectionVerdict, HeadProgress, RequestInFlight};
+use super::handler::ErasedHandler;
 use super::header_guard::PREFACE;
 use super::shared::ServerShared;
 use super::stream::ServerStream;
 use super::table::ConnectionSlot;
 use super::target_escaper::TargetEscaper;
 use super::unread::{RequestTasks, WaitingResponse};
-use super::{
-    HeaderGuard, OpenCount, OpenCounter, RequestHandler, ServedResponse, ServerProtocols, upgrade,
-};
+use super::{HeaderGuard, OpenCount, OpenCounter, ServedResponse, ServerProtocols, upgrade};
 use crate::client::egress;
 use crate::error::text;
 use crate::limits::MAX_HEADERS;
@@ -61,10 +60,10 @@ const PING_TIMEOUT: Duration = Duration::from_secs(20);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Serves an accepted connection until it ends, is evicted, or is cut by the server.
-pub(super) async fn run<S: ServerStream, H: RequestHandler>(
+pub(super) async fn run(
     shared: Arc<ServerShared>,
-    stream: S,
-    handler: H,
+    stream: Box<dyn ServerStream>,
+    handler: ErasedHandler,
     slot: ConnectionSlot,
     _count_guard: OpenCount,
 ) {
@@ -121,10 +120,10 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 ///
 /// The preface of HTTP/2 is always read here, within the caller's time limit: hyper would wait for
 /// it for ever, and a connection without it could not be closed gracefully.
-pub(super) async fn detect_protocol<S: ServerStream>(
+pub(super) async fn detect_protocol(
     shared: &ServerShared,
-    mut stream: WatchedStream<S>,
-) -> io::Result<(bool, WatchedStream<S>)> {
+    mut stream: WatchedStream,
+) -> io::Result<(bool, WatchedStream)> {
     match shared.protocols {
         ServerProtocols::Http1 => return Ok((false, stream)),
         ServerProtocols::Http1AndH2c | ServerProtocols::H2c => {}
@@ -149,13 +148,13 @@ pub(super) async fn detect_protocol<S: ServerStream>(
     }
 }
 
-async fn serve_http1<S: ServerStream, H: RequestHandler>(
+async fn serve_http1(
     shared: &Arc<ServerShared>,
-    mut stream: WatchedStream<S>,
-    handler: H,
+    mut stream: WatchedStream,
+    handler: ErasedHandler,
 ) -> Result<(), BoxError> {
     // A port for untrusted clients stays strict.
-    if !H::IS_PUBLISHED {
+    if !handler.is_published {
         stream.escape_targets();
     }
 
@@ -168,7 +167,7 @@ async fn serve_http1<S: ServerStream, H: RequestHandler>(
             let shared = shared.clone();
             let handler = handler.clone();
             async move {
-                if let Some(mut refusal) = refuse_head::<H>(&request, shared.limits.head) {
+                if let Some(mut refusal) = refuse_head(&handler, &request, shared.limits.head) {
                     refusal
                         .headers_mut()
                         .insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -226,11 +225,17 @@ async fn serve_http1<S: ServerStream, H: RequestHandler>(
     drive(shared, connection, &activity, HeadProgress::Visible).await
 }
 
-pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
+pub(super) async fn serve_http2(
     shared: &Arc<ServerShared>,
-    stream: WatchedStream<S>,
-    handler: H,
+    stream: WatchedStream,
+    handler: ErasedHandler,
 ) -> Result<(), BoxError> {
+    let max_streams = if handler.is_published {
+        MAX_PUBLISHED_STREAMS
+    } else {
+        MAX_STREAMS
+    };
+
     let activity = stream.activity.clone();
     let service = {
         let activity = activity.clone();
@@ -245,7 +250,8 @@ pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
                 .or_else(|| shared.streams.try_acquire());
             let memory = HeldMemory::for_head(request.headers().len(), head_size(&request));
             let admitted = slot.zip(memory).map(|guards| {
-                let head = refuse_head::<H>(&request, shared.limits.head).map_or(Ok(request), Err);
+                let head =
+                    refuse_head(&handler, &request, shared.limits.head).map_or(Ok(request), Err);
                 (guards, head)
             });
 
@@ -253,9 +259,7 @@ pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
                 // This code says that the request had no effect (RFC 9113, 8.7).
                 let ((slot, _memory), head) = admitted.ok_or(h2::Reason::REFUSED_STREAM)?;
                 let response = match head {
-                    // Box the handler's future, which takes tens of kilobytes, so that it is freed
-                    // while the response waits for its client.
-                    Ok(request) => Box::pin(handler.handle(request)).await,
+                    Ok(request) => handler.handle(request).await,
                     Err(refusal) => refusal,
                 };
 
@@ -270,11 +274,6 @@ pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
     let executor = RequestTasks {
         tasks: shared.tasks.clone(),
         unread_timeout: shared.limits.unread_timeout,
-    };
-    let max_streams = if H::IS_PUBLISHED {
-        MAX_PUBLISHED_STREAMS
-    } else {
-        MAX_STREAMS
     };
     let connection = http2::Builder::new(executor)
         .timer(TokioTimer::new())
@@ -360,11 +359,12 @@ async fn drive(
 
 /// Returns a refusal if the request may not reach this handler, has too many headers, or has a head
 /// larger than `limit` bytes.
-fn refuse_head<H: RequestHandler>(
+fn refuse_head(
+    handler: &ErasedHandler,
     request: &Request<Incoming>,
     limit: usize,
 ) -> Option<Response<ServedResponse>> {
-    if !H::IS_PUBLISHED && egress::is_marked(request.headers()) {
+    if !handler.is_published && egress::is_marked(request.headers()) {
         let message = "a node does not call the APIs of a node for its callers";
         return Some(text(StatusCode::FORBIDDEN, message).map(ServedResponse::from));
     }
@@ -461,10 +461,10 @@ impl http_body::Body for ServedBody {
 
 /// A stream that first returns the data that was read to recognise the protocol, and that records
 /// when bytes pass.
-pub(super) struct WatchedStream<S: ServerStream> {
+pub(super) struct WatchedStream {
     /// Bytes that are returned before anything more is read from `inner`.
     buffered: Bytes,
-    inner: S,
+    inner: Box<dyn ServerStream>,
     escaper: Option<TargetEscaper>,
     activity: Arc<ConnectionActivity>,
     /// The connection's slot. The stream holds it so that the connection still counts after an
@@ -472,7 +472,7 @@ pub(super) struct WatchedStream<S: ServerStream> {
     _slot: Option<ConnectionSlot>,
 }
 
-impl<S: ServerStream> Drop for WatchedStream<S> {
+impl Drop for WatchedStream {
     fn drop(&mut self) {
         if self.activity.is_inside_response() {
             self.inner.reset_on_drop();
@@ -480,9 +480,9 @@ impl<S: ServerStream> Drop for WatchedStream<S> {
     }
 }
 
-impl<S: ServerStream> WatchedStream<S> {
+impl WatchedStream {
     pub(super) fn new(
-        inner: S,
+        inner: Box<dyn ServerStream>,
         activity: Arc<ConnectionActivity>,
         slot: Option<ConnectionSlot>,
     ) -> Self {
@@ -510,7 +510,7 @@ impl<S: ServerStream> WatchedStream<S> {
     }
 }
 
-impl<S: ServerStream> AsyncRead for WatchedStream<S> {
+impl AsyncRead for WatchedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -542,7 +542,7 @@ impl<S: ServerStream> AsyncRead for WatchedStream<S> {
     }
 }
 
-impl<S: ServerStream> AsyncWrite for WatchedStream<S> {
+impl AsyncWrite for WatchedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -1,13 +1,21 @@
 //! The trait that a server calls for each request, and the response body that it returns.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use hyper::body::Incoming;
 
 use super::stream::ConnectionTransport;
 use crate::body::Body;
 use crate::open_count::OpenCount;
+
+/// The future of a [`RequestHandler`].
+///
+/// It is boxed, so that it is compiled in the handler's crate. The box, which may take tens of
+/// kilobytes, is also freed while the response waits for its client.
+pub type ResponseFuture<'a> = BoxFuture<'a, Response<ServedResponse>>;
 
 /// Handles requests. It is cloned for each connection, so it should be cheap to clone.
 pub trait RequestHandler: Clone + Send + Sync + 'static {
@@ -16,10 +24,7 @@ pub trait RequestHandler: Clone + Send + Sync + 'static {
     const IS_PUBLISHED: bool = false;
 
     /// Handles one request. The server drops the future if the client disconnects.
-    fn handle(
-        &self,
-        request: Request<Incoming>,
-    ) -> impl Future<Output = Response<ServedResponse>> + Send;
+    fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_>;
 
     /// Returns the handler for a new connection from this client.
     fn connected(&self, _client: SocketAddr) -> Self {
@@ -30,6 +35,59 @@ pub trait RequestHandler: Clone + Send + Sync + 'static {
     /// first request.
     fn with_transport(self, _transport: ConnectionTransport) -> Self {
         self
+    }
+}
+
+/// A [`RequestHandler`] of any type.
+///
+/// The types of handlers and streams are erased, because hyper's HTTP/1 and HTTP/2 servers would be
+/// compiled again for each pair of them.
+#[derive(Clone)]
+pub(super) struct ErasedHandler {
+    inner: Arc<dyn DynHandler>,
+    /// See [`RequestHandler::IS_PUBLISHED`].
+    pub(super) is_published: bool,
+}
+
+impl ErasedHandler {
+    pub(super) fn new<H: RequestHandler>(handler: H) -> Self {
+        Self {
+            inner: Arc::new(handler),
+            is_published: H::IS_PUBLISHED,
+        }
+    }
+
+    pub(super) fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+        self.inner.dyn_handle(request)
+    }
+
+    pub(super) fn connected(&self, client: SocketAddr) -> Self {
+        self.inner.dyn_connected(client)
+    }
+
+    pub(super) fn with_transport(self, transport: ConnectionTransport) -> Self {
+        self.inner.dyn_with_transport(transport)
+    }
+}
+
+/// The dyn-compatible form of [`RequestHandler`].
+trait DynHandler: Send + Sync {
+    fn dyn_handle(&self, request: Request<Incoming>) -> ResponseFuture<'_>;
+    fn dyn_connected(&self, client: SocketAddr) -> ErasedHandler;
+    fn dyn_with_transport(&self, transport: ConnectionTransport) -> ErasedHandler;
+}
+
+impl<H: RequestHandler> DynHandler for H {
+    fn dyn_handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+        self.handle(request)
+    }
+
+    fn dyn_connected(&self, client: SocketAddr) -> ErasedHandler {
+        ErasedHandler::new(self.connected(client))
+    }
+
+    fn dyn_with_transport(&self, transport: ConnectionTransport) -> ErasedHandler {
+        ErasedHandler::new(self.clone().with_transport(transport))
     }
 }
 

@@ -23,7 +23,13 @@ struct Echo {
 }
 
 impl RequestHandler for Echo {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
+    fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+        Box::pin(self.serve_request(request))
+    }
+}
+
+impl Echo {
+    async fn serve_request(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         self.count.fetch_add(1, Ordering::SeqCst);
         let (head, body) = request.into_parts();
         let body = Body::incoming(body, head.version, u64::MAX)

@@ -29,10 +29,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::activity::ConnectionActivity;
 use super::connection::{WatchedStream, detect_protocol, serve_http2};
+use super::handler::{ErasedHandler, ServedResponse};
 use super::header_guard::PREFACE;
 use super::shared::ServerShared;
 use super::stream::ServerStream;
-use super::{RequestHandler, ServedResponse};
 use crate::body::Body;
 
 const HTTP2_SETTINGS: HeaderName = HeaderName::from_static("http2-settings");
@@ -95,10 +95,10 @@ pub fn offers_h2c(headers: &HeaderMap) -> bool {
 /// slot in the server's table.
 ///
 /// Gives the request back if the connection cannot be counted.
-pub(super) async fn begin<H: RequestHandler>(
+pub(super) async fn begin(
     shared: &Arc<ServerShared>,
     mut request: Request<Incoming>,
-    handler: H,
+    handler: ErasedHandler,
     activity: Arc<ConnectionActivity>,
 ) -> Result<Response<ServedResponse>, Box<Request<Incoming>>> {
     let Some(count_guard) = shared.connections.try_acquire() else {
@@ -127,7 +127,7 @@ pub(super) async fn begin<H: RequestHandler>(
             let served = async {
                 let upgraded = tokio::time::timeout(shared.limits.head_timeout, upgraded).await??;
                 let replay = WatchedStream::new(
-                    UpgradeReplay::new(TokioIo::new(upgraded), frames),
+                    Box::new(UpgradeReplay::new(TokioIo::new(upgraded), frames)),
                     activity.clone(),
                     None,
                 );

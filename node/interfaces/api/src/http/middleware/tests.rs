@@ -5,7 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use callboard_base::tasks::Tasks;
 use callboard_config::metrics::MetricsSpec;
 use callboard_http::error::{ApiError, no_content};
-use callboard_http::server::{HttpServer, RequestHandler, ServerLimits, ServerProtocols};
+use callboard_http::server::{
+    HttpServer, RequestHandler, ResponseFuture, ServerLimits, ServerProtocols,
+};
 use callboard_telemetry::metrics::Metrics;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -23,7 +25,13 @@ struct Mirror {
 }
 
 impl RequestHandler for Mirror {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
+    fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
+        Box::pin(self.serve_request(request))
+    }
+}
+
+impl Mirror {
+    async fn serve_request(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         self.middleware
             .serve(
                 request,
