@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use callboard_machine::meta::MetaState;
 use callboard_types::{GroupId, NodeId, PartitionId};
+use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -132,67 +133,69 @@ impl GroupsInner {
     }
 
     /// Opens a replica, registers it, and starts the task that watches it.
-    pub(crate) async fn open_replica(
+    pub(crate) fn open_replica(
         &self,
         group: GroupId,
         record: ReplicaRecord,
-    ) -> Result<Arc<GroupReplica>, StartError> {
-        let (state, member) = self.load_state(group, record)?;
-        let live = LiveHeader::new();
-        let (rules, timing) = match group {
-            GroupId::Meta => (
-                StateMachine::Meta(Box::new(MetaRules::new(self.publisher.clone()))),
-                ElectionTiming::META,
-            ),
-            GroupId::Partition(PartitionId::REGISTRY) => (
-                StateMachine::Registry(RegistryRules::new(self.registry_feed.clone())),
-                self.timing(),
-            ),
-            GroupId::Partition(partition) => {
-                let rules = PartitionRules::new(partition, live.clone(), self.observer.clone());
-                (StateMachine::Partition(rules), self.timing())
+    ) -> BoxFuture<'_, Result<Arc<GroupReplica>, StartError>> {
+        Box::pin(async move {
+            let (state, member) = self.load_state(group, record)?;
+            let live = LiveHeader::new();
+            let (rules, timing) = match group {
+                GroupId::Meta => (
+                    StateMachine::Meta(Box::new(MetaRules::new(self.publisher.clone()))),
+                    ElectionTiming::META,
+                ),
+                GroupId::Partition(PartitionId::REGISTRY) => (
+                    StateMachine::Registry(RegistryRules::new(self.registry_feed.clone())),
+                    self.timing(),
+                ),
+                GroupId::Partition(partition) => {
+                    let rules = PartitionRules::new(partition, live.clone(), self.observer.clone());
+                    (StateMachine::Partition(rules), self.timing())
+                }
+            };
+
+            let options = ReplicaOptions {
+                stores: &self.stores,
+                transport: self.transport.clone(),
+                snapshots: self.snapshots.clone(),
+                rate: self.rate.clone(),
+                member,
+                timing,
+                max_proposals: self.config.max_proposals,
+            };
+            let replica = Arc::new(GroupReplica::open(options, state, rules).await?);
+
+            self.replicas
+                .send_modify(|replicas| replicas.push(replica.clone()));
+            if let GroupId::Partition(partition) = group
+                && partition.holds_actors()
+            {
+                let db = self.stores.state.clone();
+                let handle =
+                    PartitionReplica::new(partition, self.config.node, replica.clone(), live, db);
+                self.partitions
+                    .send_modify(|held| drop(Arc::make_mut(held).insert(partition, handle)));
             }
-        };
 
-        let options = ReplicaOptions {
-            stores: &self.stores,
-            transport: self.transport.clone(),
-            snapshots: self.snapshots.clone(),
-            rate: self.rate.clone(),
-            member,
-            timing,
-            max_proposals: self.config.max_proposals,
-        };
-        let replica = Arc::new(GroupReplica::open(options, state, rules).await?);
-
-        self.replicas
-            .send_modify(|replicas| replicas.push(replica.clone()));
-        if let GroupId::Partition(partition) = group
-            && partition.holds_actors()
-        {
-            let db = self.stores.state.clone();
-            let handle =
-                PartitionReplica::new(partition, self.config.node, replica.clone(), live, db);
-            self.partitions
-                .send_modify(|held| drop(Arc::make_mut(held).insert(partition, handle)));
-        }
-
-        let watched = replica.clone();
-        let failure = self.failure.clone();
-        let changes = self.changes.clone();
-        let mut tasks = self.tasks.lock();
-        // Removes the finished tasks of dropped replicas.
-        while tasks.try_join_next().is_some() {}
-        tasks.spawn(async move {
-            let reason = watched.clone().supervise(changes).await;
-            if !watched.is_leaving() {
-                report_failure(
-                    &failure,
-                    format!("group {} has ended: {reason}", watched.group),
-                );
-            }
-        });
-        Ok(replica)
+            let watched = replica.clone();
+            let failure = self.failure.clone();
+            let changes = self.changes.clone();
+            let mut tasks = self.tasks.lock();
+            // Removes the finished tasks of dropped replicas.
+            while tasks.try_join_next().is_some() {}
+            tasks.spawn(async move {
+                let reason = watched.clone().supervise(changes).await;
+                if !watched.is_leaving() {
+                    report_failure(
+                        &failure,
+                        format!("group {} has ended: {reason}", watched.group),
+                    );
+                }
+            });
+            Ok(replica)
+        })
     }
 
     /// Removes the replica from the lists, so that no caller finds it any more.

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_types::{Backoff, Timestamp};
+use futures_util::future::BoxFuture;
 use open_backup::OpenBackup;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -275,19 +276,21 @@ impl<'a> BackupDriver<'a> {
     }
 
     /// Makes a cut if one is due, and reads rows otherwise.
-    async fn step(&mut self) -> Result<(), Error> {
-        if self.has_rows_to_read() && clock::runtime() < self.cuts.due {
-            let result = self.read_rows().await;
-            self.scans.record(&result, Duration::ZERO);
-            if !self.has_rows_to_read() {
-                self.cuts.due = clock::runtime();
+    fn step(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            if self.has_rows_to_read() && clock::runtime() < self.cuts.due {
+                let result = self.read_rows().await;
+                self.scans.record(&result, Duration::ZERO);
+                if !self.has_rows_to_read() {
+                    self.cuts.due = clock::runtime();
+                }
+                return result;
             }
-            return result;
-        }
 
-        let result = self.take_cut().await;
-        self.cuts.record(&result, CUT_INTERVAL);
-        result
+            let result = self.take_cut().await;
+            self.cuts.record(&result, CUT_INTERVAL);
+            result
+        })
     }
 
     async fn read_rows(&mut self) -> Result<(), Error> {

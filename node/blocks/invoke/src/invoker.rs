@@ -22,6 +22,7 @@ use callboard_policy::resiliency::retry::RetryPolicy;
 use callboard_resources::executor::CallFailure;
 use callboard_resources::{HttpEndpoint, LiveResources, ResourcePart};
 use callboard_telemetry::stats::{CallWatch, response_status};
+use futures_util::future::BoxFuture;
 use http::header::HeaderValue;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 
@@ -311,62 +312,69 @@ impl ServiceInvoker {
 
     /// Finds the callee and sends it the request once. `lookup_retry` applies only to a request
     /// whose length is known.
-    pub(crate) async fn send(
-        &self,
-        call: &InvokeRequest<'_>,
-        lookup_retry: Option<&RetryPolicy>,
+    pub(crate) fn send<'a>(
+        &'a self,
+        call: &'a InvokeRequest<'_>,
+        lookup_retry: Option<&'a RetryPolicy>,
         mut request: Request<Body>,
-    ) -> Result<Response<Body>, CallFailure> {
-        let lookup_retry = lookup_retry.filter(|_| request.body().known_length().is_some());
-        let destination = self.search(call).find(lookup_retry).await?;
+    ) -> BoxFuture<'a, Result<Response<Body>, CallFailure>> {
+        Box::pin(async move {
+            let lookup_retry = lookup_retry.filter(|_| request.body().known_length().is_some());
+            let destination = self.search(call).find(lookup_retry).await?;
 
-        if let CalleeLocation::Local | CalleeLocation::Node(_) = destination {
-            internal_headers::add(&mut request, call.name);
-            if call.is_opened {
-                request
-                    .headers_mut()
-                    .insert(internal_headers::OPENED, HeaderValue::from_static("1"));
+            if let CalleeLocation::Local | CalleeLocation::Node(_) = destination {
+                internal_headers::add(&mut request, call.name);
+                if call.is_opened {
+                    request
+                        .headers_mut()
+                        .insert(internal_headers::OPENED, HeaderValue::from_static("1"));
+                }
+                if call.timeout.is_none() {
+                    request
+                        .headers_mut()
+                        .insert(internal_headers::FAIL_FAST, HeaderValue::from_static("1"));
+                }
             }
-            if call.timeout.is_none() {
-                request
-                    .headers_mut()
-                    .insert(internal_headers::FAIL_FAST, HeaderValue::from_static("1"));
-            }
-        }
 
-        let external = &self.inner.external;
-        // The futures of remote calls are larger and rarer, so they are boxed.
-        match destination {
-            CalleeLocation::Local => self
-                .inner
-                .local
-                .call(call.origin, request)
-                .await
-                .map_err(|error| call.failure(&error)),
-            CalleeLocation::Node(node) => {
-                let result =
-                    Box::pin(self.call_remote(call, CallKind::Unary, lookup_retry, node, request))
-                        .await;
-                result.map_err(|reason| call.unanswered(reason))
-            }
-            CalleeLocation::Url(url) => Box::pin(external.call_url(&url, request))
-                .await
-                .map_err(|error| call.external_failure(&error)),
-            CalleeLocation::Endpoint(endpoint) => {
-                Box::pin(external.call_endpoint(&endpoint, request))
+            let external = &self.inner.external;
+            // The futures of remote calls are larger and rarer, so they are boxed.
+            match destination {
+                CalleeLocation::Local => self
+                    .inner
+                    .local
+                    .call(call.origin, request)
                     .await
-                    .map_err(|error| call.external_failure(&error))
+                    .map_err(|error| call.failure(&error)),
+                CalleeLocation::Node(node) => {
+                    let result = Box::pin(self.call_remote(
+                        call,
+                        CallKind::Unary,
+                        lookup_retry,
+                        node,
+                        request,
+                    ))
+                    .await;
+                    result.map_err(|reason| call.unanswered(reason))
+                }
+                CalleeLocation::Url(url) => Box::pin(external.call_url(&url, request))
+                    .await
+                    .map_err(|error| call.external_failure(&error)),
+                CalleeLocation::Endpoint(endpoint) => {
+                    Box::pin(external.call_endpoint(&endpoint, request))
+                        .await
+                        .map_err(|error| call.external_failure(&error))
+                }
+                CalleeLocation::Service(instance) => {
+                    self.inner.local.set_caller_headers(
+                        call.origin,
+                        request.headers_mut(),
+                        call.target,
+                    );
+                    identity::strip(request.headers_mut());
+                    Box::pin(self.call_instance(call, lookup_retry, instance, request)).await
+                }
             }
-            CalleeLocation::Service(instance) => {
-                self.inner.local.set_caller_headers(
-                    call.origin,
-                    request.headers_mut(),
-                    call.target,
-                );
-                identity::strip(request.headers_mut());
-                Box::pin(self.call_instance(call, lookup_retry, instance, request)).await
-            }
-        }
+        })
     }
 
     /// Calls the app of another node. That node may refuse the call, because it stops or its app

@@ -1,6 +1,8 @@
 //! The table of all routes, and the code generated from it: their enum, their lookup, and the codec
 //! of each request.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde::Serialize;
@@ -344,22 +346,8 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
     ///
     /// A parameter is unknown, repeated, missing or not valid. The status for that is 400.
     fn decode(segments: &[&str], query: &str) -> Result<Self, InvalidParameter> {
-        let rules = Self::ROUTE.rules();
-        let mut values = parameters::collect(
-            Self::ROUTE.path(),
-            parameters::field_names::<Self>(),
-            segments,
-            query,
-        )?;
-
-        if rules.refuses_empty
-            && let Some((name, _)) = values.iter().find(|(_, value)| value.is_empty())
-        {
-            return Err(InvalidParameter::Empty(name.clone()));
-        }
-        values
-            .retain(|name, value| !value.is_empty() || rules.keeps_empty.contains(&name.as_str()));
-
+        let names = parameters::field_names::<Self>();
+        let values = checked_parameters(Self::ROUTE, names, segments, query)?;
         parameters::deserialize(&values)
     }
 
@@ -397,6 +385,27 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
     fn decode_response(body: Bytes) -> Result<Self::Response, InvalidBody> {
         Self::ResponseFormat::decode(body)
     }
+}
+
+/// Collects the parameters of a request, and applies the route's rules for empty values. This is
+/// not generic, so that it is not compiled again for each route.
+fn checked_parameters(
+    route: AdminRoute,
+    names: &[&'static str],
+    segments: &[&str],
+    query: &str,
+) -> Result<BTreeMap<String, String>, InvalidParameter> {
+    let rules = route.rules();
+    let mut values = parameters::collect(route.path(), names, segments, query)?;
+
+    if rules.refuses_empty
+        && let Some((name, _)) = values.iter().find(|(_, value)| value.is_empty())
+    {
+        return Err(InvalidParameter::Empty(name.clone()));
+    }
+    values.retain(|name, value| !value.is_empty() || rules.keeps_empty.contains(&name.as_str()));
+
+    Ok(values)
 }
 
 /// A request that is ready to be sent, possibly more than once.

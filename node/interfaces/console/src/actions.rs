@@ -212,10 +212,15 @@ async fn perform(
 }
 
 /// Builds a request from form fields. Empty optional fields count as absent.
-fn parse_request<R: ConsoleAction>(mut form: FormValues) -> Result<R, InvalidParameter> {
+fn parse_request<R: ConsoleAction>(form: FormValues) -> Result<R, InvalidParameter> {
+    from_fields(&without_empty(form, R::OPTIONAL).0)
+}
+
+/// Removes the `optional` fields that are empty.
+fn without_empty(mut form: FormValues, optional: &[&str]) -> FormValues {
     form.0
-        .retain(|name, value| !value.is_empty() || !R::OPTIONAL.contains(&name.as_str()));
-    from_fields(&form.0)
+        .retain(|name, value| !value.is_empty() || !optional.contains(&name.as_str()));
+    form
 }
 
 /// Runs an action whose outcome is one fixed sentence.

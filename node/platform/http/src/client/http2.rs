@@ -347,59 +347,61 @@ impl Http2Pool {
             .retain(|connection| !Arc::ptr_eq(connection, ended));
     }
 
-    async fn connect(&self) -> Result<Arc<Http2Connection>, SendError> {
-        let (stream, _meter) = match self.opener.get() {
-            Some(open) => {
-                self.address
-                    .secure(open(self.address.clone()).await?)
-                    .await?
-            }
-            None => self.address.dial().await?,
-        };
+    fn connect(&self) -> BoxFuture<'_, Result<Arc<Http2Connection>, SendError>> {
+        Box::pin(async move {
+            let (stream, _meter) = match self.opener.get() {
+                Some(open) => {
+                    self.address
+                        .secure(open(self.address.clone()).await?)
+                        .await?
+                }
+                None => self.address.dial().await?,
+            };
 
-        let mut builder = http2::Builder::new(TaskSpawner(self.tasks.clone()));
-        builder
-            .timer(TokioTimer::new())
-            .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .max_header_list_size(u32::try_from(self.head).unwrap_or(u32::MAX));
-        if self.to_node {
+            let mut builder = http2::Builder::new(TaskSpawner(self.tasks.clone()));
             builder
-                .keep_alive_interval(PING_INTERVAL)
-                .keep_alive_timeout(PING_TIMEOUT);
-        }
-
-        let handshake = tokio::time::timeout(
-            self.address.timeout,
-            builder.handshake(TokioIo::new(stream)),
-        )
-        .await;
-        let (sender, driver) = match handshake {
-            Ok(Ok(parts)) => parts,
-            Ok(Err(error)) => return Err(SendError::NotSent(describe(&error))),
-            Err(_) => return Err(SendError::NotSent("HTTP/2 handshake timeout".to_owned())),
-        };
-
-        let tasks = self.tasks.clone();
-        self.tasks.spawn(TaskKind::Work, "app-http2", async move {
-            tokio::select! {
-                biased;
-                () = tasks.stopping() => {}
-                result = driver => if let Err(error) = result {
-                    tracing::debug!(
-                        error = %describe(&error),
-                        "an HTTP/2 connection to the app ended"
-                    );
-                },
+                .timer(TokioTimer::new())
+                .initial_stream_window_size(STREAM_WINDOW)
+                .initial_connection_window_size(CONNECTION_WINDOW)
+                .max_header_list_size(u32::try_from(self.head).unwrap_or(u32::MAX));
+            if self.to_node {
+                builder
+                    .keep_alive_interval(PING_INTERVAL)
+                    .keep_alive_timeout(PING_TIMEOUT);
             }
-        });
 
-        let idle_since = Mutex::new(clock::monotonic());
-        Ok(Arc::new(Http2Connection {
-            sender,
-            calls: AtomicUsize::new(0),
-            idle_since,
-        }))
+            let handshake = tokio::time::timeout(
+                self.address.timeout,
+                builder.handshake(TokioIo::new(stream)),
+            )
+            .await;
+            let (sender, driver) = match handshake {
+                Ok(Ok(parts)) => parts,
+                Ok(Err(error)) => return Err(SendError::NotSent(describe(&error))),
+                Err(_) => return Err(SendError::NotSent("HTTP/2 handshake timeout".to_owned())),
+            };
+
+            let tasks = self.tasks.clone();
+            self.tasks.spawn(TaskKind::Work, "app-http2", async move {
+                tokio::select! {
+                    biased;
+                    () = tasks.stopping() => {}
+                    result = driver => if let Err(error) = result {
+                        tracing::debug!(
+                            error = %describe(&error),
+                            "an HTTP/2 connection to the app ended"
+                        );
+                    },
+                }
+            });
+
+            let idle_since = Mutex::new(clock::monotonic());
+            Ok(Arc::new(Http2Connection {
+                sender,
+                calls: AtomicUsize::new(0),
+                idle_since,
+            }))
+        })
     }
 }
 

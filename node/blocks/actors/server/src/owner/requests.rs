@@ -8,6 +8,7 @@ use callboard_base::clock;
 use callboard_dapr::reminder::{ReminderPlan, StoredSchedule};
 use callboard_machine::partition::{ActorOp, CommandRejection, ReminderSpec};
 use callboard_types::{ActorKey, HashRange, NodeId, SHARDS_NAMESPACE, Timestamp};
+use futures_util::future::BoxFuture;
 
 use super::context::OwnerContext;
 use super::host_catalog::HostCatalog;
@@ -67,9 +68,20 @@ impl OwnerRequests {
 
     /// Handles one request about an actor.
     ///
+    /// The future is boxed, so that it is not compiled again in each crate that calls actors.
+    pub fn handle<'a>(
+        &'a self,
+        actor: &'a ActorKey,
+        request: &'a ActorRequest,
+    ) -> BoxFuture<'a, Result<ActorResponse, Error>> {
+        Box::pin(self.check_and_run(actor, request))
+    }
+
+    /// Checks a request, and runs it.
+    ///
     /// Rare requests are boxed: otherwise each call would copy a future that is large enough for
     /// them.
-    pub async fn handle(
+    async fn check_and_run(
         &self,
         actor: &ActorKey,
         request: &ActorRequest,
