@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use callboard_app::AppChannel;
+use callboard_base::blocking::spawn_blocking;
 use callboard_config::{AppConfig, Config, DataDir};
 use callboard_os::discovery::{NodeRegistry, RunningNode};
 use callboard_os::port_holder;
@@ -24,10 +25,9 @@ pub async fn watch(app: AppChannel, port: u16, group: i32) {
         .await
         .is_err()
     {
-        let listening =
-            tokio::task::spawn_blocking(move || port_holder::listening_addresses(group))
-                .await
-                .unwrap_or_default();
+        let listening = spawn_blocking(move || port_holder::listening_addresses(group))
+            .await
+            .unwrap_or_default();
 
         // The app may have been reached meanwhile.
         if !view.borrow().port_open

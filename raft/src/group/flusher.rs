@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::replica::GroupReplica;
+use crate::blocking::spawn_blocking;
 use crate::log::log_store::LogMeter;
 use crate::log::marked_log::MarkedLog;
 use crate::state::shared_rows;
@@ -102,10 +103,7 @@ impl StateFlusher {
             }
 
             let db = self.db.clone();
-            if tokio::task::spawn_blocking(move || db.reclaim())
-                .await
-                .is_err()
-            {
+            if spawn_blocking(move || db.reclaim()).await.is_err() {
                 return Error::Stopped;
             }
         }
@@ -137,7 +135,7 @@ impl StateFlusher {
         }
 
         let log = self.log.clone();
-        tokio::task::spawn_blocking(move || log.sync_marks())
+        spawn_blocking(move || log.sync_marks())
             .await
             .map_err(|_| Error::Stopped)?
     }
@@ -150,7 +148,7 @@ impl StateFlusher {
             .collect();
 
         let db = self.db.clone();
-        let flush = tokio::task::spawn_blocking(move || {
+        let flush = spawn_blocking(move || {
             let clocks = db.view().and_then(|view| shared_rows::clocks(&*view));
             db.flush()?;
             // If a clock cannot be read, the earlier ones stay. They only remove fewer values.

@@ -19,6 +19,7 @@ use callboard_types::{GroupId, ReplicaId};
 
 use super::inner::GroupsInner;
 use super::replica::GroupReplica;
+use crate::blocking::spawn_blocking;
 use crate::convert::{ReplicaPrefixes, ReplicaRecord, Storable};
 use crate::error::{HoldError, StartError};
 use crate::state::group_state::AppliedState;
@@ -147,8 +148,7 @@ pub async fn hold(
     }
 
     let db = inner.stores.state.clone();
-    let awaits_split =
-        tokio::task::spawn_blocking(move || comes_by_split(&*db.view()?, group, replica));
+    let awaits_split = spawn_blocking(move || comes_by_split(&*db.view()?, group, replica));
     if awaits_split
         .await
         .unwrap_or(Err(Error::Stopped))
@@ -198,7 +198,7 @@ pub async fn adopt_fork(
         .is_none_or(|existing| existing.dropped && existing.replica < fork.replica);
 
     let db = inner.stores.state.clone();
-    let task = tokio::task::spawn_blocking(move || {
+    let task = spawn_blocking(move || {
         let members = AppliedState::read(&*db, fork.prefixes.system)?.membership;
         let is_adopted = is_new && members.membership().get_node(&fork.replica).is_some();
 
@@ -248,7 +248,7 @@ async fn create(
 ) -> Result<Arc<GroupReplica>, StartError> {
     let db = inner.stores.state.clone();
     let row_prefixes = inner.stores.row_prefixes.clone();
-    let create = tokio::task::spawn_blocking(move || {
+    let create = spawn_blocking(move || {
         let prefixes = ReplicaPrefixes::single(row_prefixes.allocate()?);
         let record = ReplicaRecord {
             replica,
@@ -316,8 +316,7 @@ pub async fn drop_replica(
     let db = inner.stores.state.clone();
     // The marked record has the last row prefixes. Before the mark, a received snapshot may have
     // changed them.
-    let clear =
-        tokio::task::spawn_blocking(move || shared_rows::clear_unused(&*db, record.prefixes));
+    let clear = spawn_blocking(move || shared_rows::clear_unused(&*db, record.prefixes));
     clear
         .await
         .map_err(|_| StartError::Storage(Error::Stopped))?
@@ -340,7 +339,7 @@ async fn mark_dropped(
         ..record
     };
 
-    let mark = tokio::task::spawn_blocking(move || {
+    let mark = spawn_blocking(move || {
         let mut leave = |prefixes| {
             let mut batch = StateBatch::default();
             shared_rows::mark_for_sweep(&mut batch, prefixes);

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use super::groups::Groups;
 use super::inner::GroupsInner;
+use crate::blocking::spawn_blocking;
 use crate::convert::follow::{MetaLogPosition, MetaUpdate};
 use crate::error::{FeedError, ProposeError};
 use crate::type_config::{LogProposal, ProposalResponse};
@@ -70,7 +71,7 @@ impl Groups {
     pub async fn adopt(&self, update: MetaUpdate) -> Result<MetaLogPosition, FeedError> {
         let position = self.inner.feed(update)?;
         let db = self.inner.stores.state.clone();
-        tokio::task::spawn_blocking(move || db.flush())
+        spawn_blocking(move || db.flush())
             .await
             .map_err(|_| Error::Stopped)??;
         Ok(position)

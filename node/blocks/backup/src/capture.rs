@@ -12,6 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
 use callboard_cluster_core::view::{ClusterView, NodePresence};
 use callboard_machine::cut::{LeaderMark, cut_ends, has_all_keys};
@@ -426,7 +427,7 @@ fn is_down(view: &ClusterView, node: NodeId) -> bool {
 async fn decode_blocking<T: Send + 'static>(
     decode: impl FnOnce() -> Result<T, callboard_storage::Error> + Send + 'static,
 ) -> Result<T, SourceError> {
-    match tokio::task::spawn_blocking(decode).await {
+    match spawn_blocking(decode).await {
         Ok(page) => page
             .map_err(|error| SourceError::Refused(format!("a stored row cannot be read: {error}"))),
         Err(error) => Err(SourceError::Unavailable(error.to_string())),

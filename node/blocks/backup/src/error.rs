@@ -1,6 +1,8 @@
 //! Why a backup cannot be written or read. Each text is complete, is meant for the operator, and
 //! has no secret.
 
+use callboard_base::blocking::spawn_blocking;
+
 /// Why a backup cannot be written or read. `object` is the path of an object below the URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -87,7 +89,5 @@ impl Error {
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .map_err(Error::stopped)?
+    spawn_blocking(work).await.map_err(Error::stopped)?
 }

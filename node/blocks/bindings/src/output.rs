@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
 use callboard_invoke::ServiceInvoker;
 use callboard_resources::{BINDING_TYPES, BindingTarget, LiveResources, Resources};
@@ -120,7 +121,7 @@ impl OutputBindings {
                     let permit = self.file_threads.clone().acquire_owned().await;
                     let binding = binding.clone();
                     let request = request.clone();
-                    let task = tokio::task::spawn_blocking(move || {
+                    let task = spawn_blocking(move || {
                         let _permit = permit;
                         files::run(&binding, &request)
                     });

@@ -14,6 +14,7 @@ use std::{fs, io};
 
 use anyhow::Context;
 use bytes::Bytes;
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
 use callboard_cluster_core::bootstrap::{
     BootstrapDecision, BootstrapMessage, BootstrapPromise, BootstrapStep, MissingNodes,
@@ -273,7 +274,7 @@ impl ClusterBootstrap {
         if next.promise() != state.decision.promise() {
             let file = self.inner.file.clone();
             let promise = next.promise();
-            tokio::task::spawn_blocking(move || write_promise(&file, promise))
+            spawn_blocking(move || write_promise(&file, promise))
                 .await
                 .map_err(io::Error::other)??;
             tracing::debug!(?promise, "on the way to a cluster");

@@ -13,6 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::TaskKind;
@@ -98,7 +99,7 @@ impl DiskUpkeep {
                         .filter_map(|reader| reader.topic_bytes().ok())
                         .unzip()
                 };
-                let Ok((backlogs, retained)) = tokio::task::spawn_blocking(measure).await else {
+                let Ok((backlogs, retained)) = spawn_blocking(measure).await else {
                     return;
                 };
 
@@ -175,8 +176,7 @@ impl DiskUpkeep {
             if is_paused != was_paused {
                 was_paused = is_paused;
                 let groups = self.joined.groups().clone();
-                let Ok(()) =
-                    tokio::task::spawn_blocking(move || groups.pause_compactions(is_paused)).await
+                let Ok(()) = spawn_blocking(move || groups.pause_compactions(is_paused)).await
                 else {
                     return;
                 };
@@ -244,7 +244,7 @@ impl DiskUpkeep {
             if target_size < held || (target_size > held && grows_from <= clock::monotonic()) {
                 let dir = dir.clone();
                 if let Ok(Err(error)) =
-                    tokio::task::spawn_blocking(move || ballast::resize(&dir, target_size)).await
+                    spawn_blocking(move || ballast::resize(&dir, target_size)).await
                 {
                     tracing::warn!(
                         %error,

@@ -32,6 +32,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
 use callboard_base::tasks::Tasks;
 use callboard_config::{Config, MtlsConfig};
@@ -385,7 +386,7 @@ impl Keyring {
                     let keyring = self.clone();
                     let secured = secured.clone();
                     let refresh = move || keyring.refresh_certificate(&secured, None).map(drop);
-                    let refreshed = tokio::task::spawn_blocking(refresh).await;
+                    let refreshed = spawn_blocking(refresh).await;
                     refreshed
                         .map_err(anyhow::Error::new)
                         .flatten()
@@ -448,7 +449,7 @@ impl Keyring {
         let keyring = self.clone();
         let secured = secured.clone();
         let keys = keys.clone();
-        let refreshing = tokio::task::spawn_blocking(move || {
+        let refreshing = spawn_blocking(move || {
             let result = keyring.refresh_certificate(&secured, Some(&keys));
             secured
                 .renewals()

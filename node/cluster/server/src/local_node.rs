@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
 use callboard_config::{Config, DataDir, PortPurpose};
@@ -128,7 +129,7 @@ impl LocalNode {
             "its data was damaged when it ended"
         );
 
-        let reading = tokio::task::spawn_blocking(move || read_notes(app_dir, age));
+        let reading = spawn_blocking(move || read_notes(app_dir, age));
         let opening = open_store(
             &config,
             dir,

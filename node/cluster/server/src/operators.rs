@@ -16,7 +16,8 @@ use std::time::Duration;
 use anyhow::Context;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use callboard_cluster_core::OperatorRole;
+use callboard_cluster_core::{OperatorRole};
+use callboard_base::blocking::{spawn_blocking};
 use callboard_machine::meta::{MetaCommand, MetaResponse, NodeRecord, OperatorSecret, StoredRole};
 use callboard_network::mtls::authority::derive_key;
 use callboard_os::discovery::NodeRegistry;
@@ -208,7 +209,7 @@ impl OperatorTokens {
 
     async fn adopt_off_thread(self: &Arc<Self>) -> anyhow::Result<()> {
         let tokens = self.clone();
-        tokio::task::spawn_blocking(move || tokens.adopt()).await?
+        spawn_blocking(move || tokens.adopt()).await?
     }
 
     /// Adopts the required secret, and writes or removes the token files.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::tasks::Tasks;
 use callboard_config::PortPurpose;
 use callboard_network::foreign::ForeignContact;
@@ -96,7 +97,7 @@ pub(crate) async fn watch(joined: Arc<JoinedNode>) {
 
     tracing::error!("{}", second_cluster_text(&claimant));
     let file = joined.local.dir.join(CLAIMED_BY_FILE);
-    let written = tokio::task::spawn_blocking(move || write_line(&file, &claimant)).await;
+    let written = spawn_blocking(move || write_line(&file, &claimant)).await;
     if !matches!(written, Ok(Ok(()))) {
         tracing::error!(
             ?written,

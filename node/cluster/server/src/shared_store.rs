@@ -37,6 +37,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::{AccountsConfig, Config, NodeRole, RegistryConfig};
@@ -369,7 +370,7 @@ impl SharedStore {
             }
 
             let directory = self.inner.directory.clone();
-            match tokio::task::spawn_blocking(move || directory.try_lock()).await {
+            match spawn_blocking(move || directory.try_lock()).await {
                 Ok(Ok(Some(lock))) => {
                     let successors = self.successors();
                     offered.retain(|node| successors.iter().any(|entry| entry.node == *node));

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_base::{clock, descriptors};
@@ -120,7 +121,7 @@ pub async fn open_store(
 
     let open = || {
         let (path, options) = (path.clone(), options.clone());
-        tokio::task::spawn_blocking(move || callboard_storage::open(&path, &options))
+        spawn_blocking(move || callboard_storage::open(&path, &options))
     };
     let stores = open().await?.with_context(error_context)?;
     tasks.spawn(
@@ -155,7 +156,7 @@ pub async fn open_store(
     // those of the start. A store that is marked as corrupt compacts nothing, so a sole replica can
     // still serve all that it can read.
     if matches!(&groups, Err(StartError::Storage(error)) if error.is_corruption()) {
-        tokio::task::spawn_blocking(move || first_state.mark_corrupt(true)).await?;
+        spawn_blocking(move || first_state.mark_corrupt(true)).await?;
         match open().await? {
             Ok(stores) => {
                 state = Arc::downgrade(&stores.state);

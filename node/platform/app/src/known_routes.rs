@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_os::small_files::{read_line, write_line};
 use tokio::sync::watch;
@@ -65,7 +66,7 @@ async fn save_changes(
 
         let line = serde_json::to_string(&(&app_id, &**listed.borrow_and_update()));
         let file = path.clone();
-        let written = tokio::task::spawn_blocking(move || write_line(&file, &line?)).await;
+        let written = spawn_blocking(move || write_line(&file, &line?)).await;
         if let Err(error) = written.unwrap_or_else(|join_error| Err(join_error.into())) {
             tracing::warn!(
                 file = %path.display(),

@@ -6,6 +6,7 @@
 //! | [`clock`] | the time. No other code of the node reads a clock |
 //! | [`tasks`] | named tasks, which the node stops and joins. No other code of the node spawns one |
 //! | [`compute`] | threads beside the workers, for work whose amount a client or an app chooses |
+//! | [`blocking`] | threads for work that blocks, such as file I/O |
 //! | [`sockets`] | TCP and UDP |
 //! | [`simulated`] | where the simulation replaces the clock and the sockets |
 //! | [`descriptors`] | how many connections and files each part of the node may have open |
@@ -18,6 +19,7 @@
 //! - Connections never take the descriptors of the store; no actor type, app or client takes all of
 //!   a shared limit (`descriptors.rs`, `shares`).
 
+pub mod blocking;
 pub mod clock;
 pub mod compute;
 pub mod descriptors;

@@ -27,6 +27,7 @@ mod peer_filter;
 mod running_nodes;
 mod services;
 
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
 use std::path::Path;
 use std::sync::Arc;
@@ -150,7 +151,7 @@ impl LocalNodes {
 
                 let local = local.clone();
                 // After a panic the next poll tries again.
-                let Ok(found) = tokio::task::spawn_blocking(move || local.peers()).await else {
+                let Ok(found) = spawn_blocking(move || local.peers()).await else {
                     continue;
                 };
 

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::IngressConfig;
 use callboard_ingress_core::bundle::BundleKind;
@@ -192,7 +193,7 @@ impl LiveDeployments {
 
         let deployments = self.clone();
         let snapshot = desired.clone();
-        let compiling = tokio::task::spawn_blocking(move || {
+        let compiling = spawn_blocking(move || {
             if is_complete {
                 let file = snapshot
                     .cluster_environment
@@ -297,7 +298,7 @@ impl LiveDeployments {
         };
         let config = self.config.clone();
         let secrets = self.secrets.clone();
-        let local = tokio::task::spawn_blocking(move || {
+        let local = spawn_blocking(move || {
             sources::read_local(&config, cluster_environment, &secrets, &before)
         });
         let mut desired = match local.await {

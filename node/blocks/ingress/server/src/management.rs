@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
 use callboard_http::body::Body;
 use callboard_http::error;
@@ -406,7 +407,7 @@ impl ManagementApi<'_> {
         let environment = environment.with_managed(&managed.content);
 
         let check_result =
-            tokio::task::spawn_blocking(move || check_environment(&bundles, &before, &environment));
+            spawn_blocking(move || check_environment(&bundles, &before, &environment));
         let check_result = check_result
             .await
             .map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use callboard_base::blocking::spawn_blocking;
 use callboard_ingress_core::bundle::{BundleFiles, BundleKind};
 use callboard_ingress_core::environment::IngressEnvironment;
 use callboard_ingress_core::flow_hook::AttachedHook;
@@ -326,7 +327,7 @@ impl BundleStore {
 
         let parse =
             move || serde_json::from_str::<Organization>(environment::strip_salt(&row)?).ok();
-        let content = tokio::task::spawn_blocking(parse).await.ok()??;
+        let content = spawn_blocking(parse).await.ok()??;
         ClusterOrganization::new(summary.clone(), content).map(Arc::new)
     }
 

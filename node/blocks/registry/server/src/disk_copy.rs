@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
 use callboard_os::disk_space::DiskMonitor;
 use callboard_raft::{CopiedChange, RegistryCopy, RegistryRow, RegistryUpdate};
@@ -102,7 +103,7 @@ impl DiskCopy {
     /// Rewrites all rows. They cannot change meanwhile, because their only writer is waiting here.
     async fn save_all(&mut self, rows: Arc<LocalRows>, index: u64) -> Result<(), Error> {
         let old_copy = self.copy.clone();
-        let saving = tokio::task::spawn_blocking(move || {
+        let saving = spawn_blocking(move || {
             let first_from =
                 |key: &[u8]| rows.read().scan_from(b"", key).next().map(to_registry_row);
             old_copy.replace(

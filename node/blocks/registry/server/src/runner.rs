@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::tasks::Tasks;
 use callboard_registry_core::accounts::ACCESS_TABLES;
 use callboard_registry_core::draft::{LargeRow, LargeRows};
@@ -105,7 +106,7 @@ impl HandlerRunner {
         let settings = self.settings.get();
         add_locks(&mut request);
 
-        let hashing = tokio::task::spawn_blocking(move || {
+        let hashing = spawn_blocking(move || {
             let drafted = DraftedRequest::run_handler(
                 &request,
                 &settings,

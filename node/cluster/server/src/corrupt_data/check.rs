@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, ProblemKind};
 use callboard_base::tasks::{ShutdownSignal, Tasks};
@@ -200,7 +201,7 @@ impl DataCheck {
             return;
         };
 
-        let flushed = tokio::task::spawn_blocking(move || state.flush()).await;
+        let flushed = spawn_blocking(move || state.flush()).await;
         let is_read_only = matches!(flushed, Ok(Err(error)) if error.is_corruption());
         if is_read_only
             && !self.shutdown.graceful.is_cancelled()
@@ -316,7 +317,7 @@ impl DataCheck {
 
         let file = self.dir.join(MEMBERSHIP_FILE);
         let content = membership.clone();
-        let result = tokio::task::spawn_blocking(move || write_membership(&file, &content)).await;
+        let result = spawn_blocking(move || write_membership(&file, &content)).await;
         if let Ok(Err(error)) = &result {
             tracing::debug!(%error, "the place of this node is not written down");
             return;

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use callboard_base::blocking::spawn_blocking;
 use callboard_os::checksum;
 use callboard_os::small_files::{read_line, write_atomic, write_line};
 use callboard_proto::calls as wire;
@@ -135,7 +136,7 @@ pub fn write_recovery(file: &Path, recovery: &wire::Recovery) -> io::Result<()> 
 /// Persists the highest generation that the node has seen.
 pub async fn write_generation(dir: &Path, generation: u64) -> io::Result<()> {
     let file = dir.join(GENERATION_FILE);
-    tokio::task::spawn_blocking(move || write_line(&file, &generation.to_string()))
+    spawn_blocking(move || write_line(&file, &generation.to_string()))
         .await
         .map_err(io::Error::other)?
 }

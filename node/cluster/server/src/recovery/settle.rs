@@ -6,6 +6,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::tasks::Tasks;
 use callboard_machine::meta::{
     MetaCommand, MetaRejection, MetaResponse, MetaState, NodeRecord, PartitionRecord,
@@ -75,7 +76,7 @@ async fn update_recovery_file(
     remaining: Option<wire::Recovery>,
 ) -> io::Result<()> {
     let dir = dir.to_owned();
-    let replaced = tokio::task::spawn_blocking(move || match (read_marks(&dir)?, remaining) {
+    let replaced = spawn_blocking(move || match (read_marks(&dir)?, remaining) {
         (Some(stored), Some(remaining)) if stored.generation == generation => {
             write_recovery(&dir.join(RECOVERY_FILE), &remaining)
         }

@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
@@ -87,7 +88,7 @@ impl PastEventFile {
             .collect();
 
         let path = self.path.clone();
-        let written = tokio::task::spawn_blocking(move || write(&path, &events)).await;
+        let written = spawn_blocking(move || write(&path, &events)).await;
         match written.unwrap_or_else(|join_error| Err(join_error.into())) {
             Ok(()) => self.saved = Some(listed),
             Err(error) => {

@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use callboard_base::blocking::spawn_blocking;
 use callboard_cluster::{groups_config, import_mark};
 use callboard_machine::meta::MetaState;
 use callboard_machine::partition::PartitionEffect;
@@ -81,7 +82,7 @@ impl ImportSource {
     /// Opens a copy of the store.
     pub async fn open(&self) -> anyhow::Result<StoreCopy> {
         let path = self.path.clone();
-        let copied = tokio::task::spawn_blocking(move || copy_store(&path)).await?;
+        let copied = spawn_blocking(move || copy_store(&path)).await?;
         let directory = copied.with_context(|| format!("copy {}", self.path.display()))?;
         let opened = StoreCopy::open(directory.path()).await;
 
@@ -127,7 +128,7 @@ impl StoreCopy {
             memory_bytes: MEMORY_BYTES,
             ..OpenOptions::default()
         };
-        let opened = tokio::task::spawn_blocking(move || {
+        let opened = spawn_blocking(move || {
             let stores = callboard_storage::open(&path, &options)?;
             let groups = held_groups(&*stores.state)?;
             Ok::<_, callboard_storage::Error>((stores, groups))

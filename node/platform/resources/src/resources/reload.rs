@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
@@ -540,7 +541,7 @@ impl Resources {
 
 /// Runs work on a blocking thread. Returns `None` if the runtime is ending.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-    tokio::task::spawn_blocking(work).await.ok()
+    spawn_blocking(work).await.ok()
 }
 
 #[cfg(test)]

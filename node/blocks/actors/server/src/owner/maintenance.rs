@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use callboard_actors_core::due::{DueEntry, DueKey, IndexScan, ReminderFiring, ReminderId};
 use callboard_actors_core::mailbox::DeactivationTurn;
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock::{self, OwnClock};
 use callboard_base::shares::PermitShares;
 use callboard_base::tasks::{TaskKind, Tasks};
@@ -189,8 +190,7 @@ impl OwnerMaintenance {
             name: key.id.name.to_string(),
         });
         let limit = scan.limit;
-        let rows =
-            tokio::task::spawn_blocking(move || reader.scan_due(after.as_ref(), limit)).await;
+        let rows = spawn_blocking(move || reader.scan_due(after.as_ref(), limit)).await;
 
         let error = match rows {
             Ok(Ok(rows)) => {

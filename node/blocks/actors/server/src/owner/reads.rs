@@ -13,6 +13,7 @@
 use std::time::Duration;
 
 use callboard_actors_core::carried_state::{MAX_CARRIED_BYTES, MAX_CARRIED_KEYS};
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
 use callboard_config::ReadMode;
 use callboard_machine::partition::{
@@ -229,7 +230,7 @@ impl OwnerReads {
         read: impl FnOnce(&PartitionReader) -> Result<R, callboard_storage::Error> + Send + 'static,
     ) -> Result<R, Error> {
         let reader = self.reader.clone();
-        let rows = tokio::task::spawn_blocking(move || read(&reader)).await;
+        let rows = spawn_blocking(move || read(&reader)).await;
         let rows = rows
             .map_err(|error| Error::Storage(error.to_string()))?
             .map_err(storage_error)?;

@@ -1,6 +1,7 @@
 //! Deploys and undeploys revisions, and lists what is deployed.
 
 use bytes::Bytes;
+use callboard_base::blocking::spawn_blocking;
 use callboard_ingress_core::bundle::BundleKind;
 use callboard_registry_core::Verb;
 use callboard_registry_core::bundles::{self, BundleDeployment};
@@ -106,8 +107,7 @@ impl ManagementApi<'_> {
             &environment,
         );
 
-        let check_result =
-            tokio::task::spawn_blocking(move || check(bundle, &others, &environment, local));
+        let check_result = spawn_blocking(move || check(bundle, &others, &environment, local));
         let check_result = check_result
             .await
             .map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;

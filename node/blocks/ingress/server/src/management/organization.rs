@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
 use callboard_http::body::Body;
 use callboard_http::error;
@@ -197,8 +198,7 @@ async fn check_change(
         }
     }
 
-    let check_result =
-        tokio::task::spawn_blocking(move || check_environment(&bundles, &before, &after)).await;
+    let check_result = spawn_blocking(move || check_environment(&bundles, &before, &after)).await;
     let check_result = check_result
         .map_err(|error| ManagementError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
     check_result.map_err(|reason| ManagementError(StatusCode::BAD_REQUEST, reason))

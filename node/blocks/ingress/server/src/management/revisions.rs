@@ -1,6 +1,7 @@
 //! Imports, exports and describes the revisions of bundles.
 
 use bytes::Bytes;
+use callboard_base::blocking::spawn_blocking;
 use callboard_http::body::Body;
 use callboard_ingress_core::bundle::{BundleFiles, BundleKind, XmlElement};
 use callboard_registry_core::Verb;
@@ -31,7 +32,7 @@ impl ManagementApi<'_> {
         let bundle = self
             .load_revision(kind, name, parse_revision(revision)?)
             .await?;
-        let zip = tokio::task::spawn_blocking(move || bundle.files.to_zip()).await;
+        let zip = spawn_blocking(move || bundle.files.to_zip()).await;
         let zip =
             zip.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         let zip =
@@ -69,7 +70,7 @@ impl ManagementApi<'_> {
         kind: BundleKind,
     ) -> ManagementResult {
         let zip = read_zip(call).await?;
-        let files = tokio::task::spawn_blocking(move || BundleFiles::from_zip(&zip)).await;
+        let files = spawn_blocking(move || BundleFiles::from_zip(&zip)).await;
         let files =
             files.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         let files = files.map_err(|error| refuse(StatusCode::BAD_REQUEST, error.to_string()))?;
