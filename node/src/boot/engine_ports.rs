@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use callboard_api::{NodeContext, RegistryApi};
 use callboard_base::clock;
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::Problem;
 use callboard_base::sockets::BoundTcp;
 use callboard_base::tasks::TaskKind;
 use callboard_http::server::HttpServer;
@@ -19,6 +19,7 @@ use callboard_http::server::tls::TlsAcceptor;
 use callboard_registry_core::engine_ports::{
     EnginePort, EnginePortPlan, repair_request, shares_host,
 };
+use callboard_registry_server::problems::ENGINE_PORT_CLOSED;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// How often the node tries a port that it could not open.
@@ -109,7 +110,7 @@ impl EngineListeners {
         self.node
             .tasks()
             .problems()
-            .set(ProblemKind::EnginePortClosed, problems);
+            .set(ENGINE_PORT_CLOSED, problems);
     }
 
     /// Opens a port, which stays open until the returned guard is dropped.
@@ -144,7 +145,7 @@ if let Some(Err(error)) = close_token.run_until_cancelled(accepting).await {
 fn missing_port_problem(engine: &str) -> Problem {
     let advice = "if this lasts, give the nodes more --registry-engine-ports";
     Problem::new(
-        ProblemKind::EnginePortClosed,
+        ENGINE_PORT_CLOSED,
         format!("engine {engine} has no port"),
         advice,
     )
@@ -155,5 +156,5 @@ fn bind_problem(EnginePort { engine, number }: &EnginePort, error: &io::Error) -
     let description = format!("port {number} of engine {engine} cannot be opened ({error})");
     let advice =
         "stop the program that uses it; --registry-engine-ports chooses the ports of new engines";
-    Problem::new(ProblemKind::EnginePortClosed, description, advice).with_subject(engine)
+    Problem::new(ENGINE_PORT_CLOSED, description, advice).with_subject(engine)
 }

@@ -5,6 +5,7 @@
 
 mod adapters;
 mod parts;
+mod problems;
 mod type_claims;
 
 use std::io;
@@ -16,8 +17,8 @@ use callboard_actors::PartitionOwners;
 use callboard_actors::host::LeftoverActors;
 use callboard_actors::owner::StoreHandover;
 use callboard_api::{BuildingBlocks, NodeContext, app_inventory, statistics};
-use callboard_app::caller::{INGRESS_APP};
-use callboard_backup::{continuous_backup};
+use callboard_app::caller::INGRESS_APP;
+use callboard_backup::continuous_backup;
 use callboard_base::tasks::TaskKind;
 use callboard_cluster::join::JoinMode;
 use callboard_cluster::joined_node::JoinedNode;
@@ -59,6 +60,7 @@ pub async fn start(
     let read_left_actors = parts::left_actors_reader(&setup.config);
     let (local, left_actors) = LocalNode::open(
         setup,
+        problems::CATALOG,
         Arc::new(ActorOwners(owners.clone())),
         read_left_actors,
     )

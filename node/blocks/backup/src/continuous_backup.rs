@@ -18,13 +18,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem};
 use callboard_base::tasks::Tasks;
 use callboard_config::BackupConfig;
-use callboard_network::queries::{NodeQueryClient};
-use callboard_telemetry::metrics::{computed};
-use callboard_network::peer::{PeerHandlers};
-use callboard_raft::{Groups};
+use callboard_network::peer::PeerHandlers;
+use callboard_network::queries::NodeQueryClient;
+use callboard_raft::Groups;
+use callboard_telemetry::metrics::computed;
 use callboard_types::{ClusterId, NodeId, Timestamp};
 use callboard_util::Instant;
 use prometheus::proto::MetricFamily;
@@ -34,6 +34,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::capture::{self, ClusterSource};
 use crate::driver::{self, DriverProgress};
+use crate::problems::{BACKUP_CHAIN_BROKEN, BACKUP_FAILING, BACKUP_GAP, BACKUP_KEYS_DIFFER};
 use crate::source::BackupSource;
 use crate::{BackupKey, BackupStore, BackupUrl};
 
@@ -181,7 +182,7 @@ impl ContinuousBackup {
     /// Updates the backup problems in the node's list.
     pub fn list_problems(&self, problems: &NodeProblems) {
         let report = self.report();
-        problems.set(ProblemKind::BackupFailing, failure_problem(&report));
+        problems.set(BACKUP_FAILING, failure_problem(&report));
 
         // Only the driver queries the others regularly.
         let keys_differ =
@@ -190,14 +191,10 @@ impl ContinuousBackup {
                     "only some of the nodes that back up to {} have a key",
                     report.to
                 );
-                Problem::new(
-                    ProblemKind::BackupKeysDiffer,
-                    summary,
-                    "give all of them the same",
-                )
-                .with_subject(&report.to)
+                Problem::new(BACKUP_KEYS_DIFFER, summary, "give all of them the same")
+                    .with_subject(&report.to)
             });
-        problems.set(ProblemKind::BackupKeysDiffer, keys_differ);
+        problems.set(BACKUP_KEYS_DIFFER, keys_differ);
     }
 
     fn report(&self) -> BackupReport {
@@ -328,7 +325,7 @@ impl ContinuousBackup {
             }
 
             problems.set(
-                ProblemKind::BackupChainBroken,
+                BACKUP_CHAIN_BROKEN,
                 progress.broken.as_deref().map(broken_chain_problem),
             );
             let previous_gap = std::mem::replace(&mut gap_since, progress.gap_since);
@@ -374,7 +371,7 @@ impl ContinuousBackup {
             ) => {}
         }
 
-        problems.set(ProblemKind::BackupChainBroken, None);
+        problems.set(BACKUP_CHAIN_BROKEN, None);
         inner.state.send_modify(|state| {
             state.is_driving = false;
             state.is_store_failing = false;
@@ -424,7 +421,7 @@ fn gap_problem(since: Timestamp) -> Problem {
          full backup"
     );
     Problem::new(
-        ProblemKind::BackupGap,
+        BACKUP_GAP,
         summary,
         "a full backup has begun; `callboard backups` shows what can be restored",
     )
@@ -434,7 +431,7 @@ fn broken_chain_problem(reason: &str) -> Problem {
     let summary =
         format!("the latest backup cannot be restored, and a new one is not whole yet: {reason}");
     Problem::new(
-        ProblemKind::BackupChainBroken,
+        BACKUP_CHAIN_BROKEN,
         summary,
         "find out what removes objects there, such as a lifecycle rule",
     )
@@ -496,7 +493,7 @@ fn failure_problem(report: &BackupReport) -> Option<Problem> {
     };
 
     let advice = "check that the nodes can write there, and that every partition has an owner";
-    Some(Problem::new(ProblemKind::BackupFailing, summary, advice).with_subject(url))
+    Some(Problem::new(BACKUP_FAILING, summary, advice).with_subject(url))
 }
 
 #[cfg(test)]
@@ -597,7 +594,7 @@ mod tests {
         };
         let problems = NodeProblems::default();
         for (other, expected) in [
-            (with_key, vec![ProblemKind::BackupKeysDiffer]),
+            (with_key, vec![BACKUP_KEYS_DIFFER]),
             (same, vec![]),
             (elsewhere, vec![]),
         ] {

@@ -76,6 +76,7 @@ mod lines;
 mod manifest;
 mod names;
 mod object;
+pub mod problems;
 mod reader;
 mod record;
 mod sort;

@@ -39,6 +39,7 @@ mod bucket;
 pub mod configuration;
 pub mod locks;
 mod metrics;
+pub mod problems;
 pub mod secrets;
 pub mod state;
 mod store_call;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock::{self, OwnClock};
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::{Problem, kinds};
 use callboard_util::human;
 use callboard_util::wall_clock::{ClockSetBack, ClockSetForward, JUMP_QUARANTINE};
 
@@ -37,7 +37,7 @@ pub async fn monitor(own_clock: OwnClock, joined: Arc<JoinedNode>, leadership: G
         joined
             .tasks()
             .problems()
-            .set(ProblemKind::ClockOff, step.map(early_expiry_problem));
+            .set(kinds::CLOCK_OFF, step.map(early_expiry_problem));
 
         let skew = skewed_clocks(&joined, &joined.meta.state())
             .get(&joined.node())
@@ -96,7 +96,7 @@ fn early_expiry_problem(step: Duration) -> Problem {
         step.as_secs()
     );
     Problem::new(
-        ProblemKind::ClockOff,
+        kinds::CLOCK_OFF,
         description,
         "check the clock, and the requests that clients have repeated since",
     )

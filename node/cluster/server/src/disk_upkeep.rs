@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::{Problem, kinds};
 use callboard_base::tasks::TaskKind;
 use callboard_config::DataDir;
 use callboard_os::ballast;
@@ -136,14 +136,14 @@ impl DiskUpkeep {
         let problems = self.joined.tasks().problems();
         let over_budget = (self.disk.topic_pressure() > TopicPressure::WithinBudget).then(|| {
             Problem::new(
-                ProblemKind::TopicBudgetFull,
+                kinds::TOPIC_BUDGET_FULL,
                 "the topics have used their share of the disk, so topics with a backlog take no \
                  events",
                 "find the backlog with `callboard topics`; start its subscribers, purge it, or \
                  enlarge the disk",
             )
         });
-        problems.set(ProblemKind::TopicBudgetFull, over_budget);
+        problems.set(kinds::TOPIC_BUDGET_FULL, over_budget);
 
         let description = if self.disk.is_full() {
             Some("the disk is full, so the copies on it take no new data")
@@ -154,13 +154,13 @@ impl DiskUpkeep {
         };
         let full = description.map(|description| {
             Problem::new(
-                ProblemKind::DiskFull,
+                kinds::DISK_FULL,
                 description,
                 "delete state, purge topics, remove other files, or enlarge the disk; writes \
                  return by themselves",
             )
         });
-        problems.set(ProblemKind::DiskFull, full);
+        problems.set(kinds::DISK_FULL, full);
     }
 
     async fn pause_compactions_while_full(self) {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
+use callboard_base::problems::ProblemCatalog;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
 use callboard_config::{Config, DataDir, PortPurpose};
 use callboard_machine::meta::{OLDEST_PROTOCOL, OperatorSecret};
@@ -83,6 +84,8 @@ pub struct LocalNode {
     pub(crate) listeners: PeerListeners,
     /// What the node shares with the rest of its process.
     pub process: ProcessContext,
+    /// All kinds of problems, including those of the building blocks.
+    pub problem_catalog: ProblemCatalog,
     /// The entry that others on this machine see before the node has a cluster.
     pub(crate) entry: LocalEntry,
     /// Keeps the node's entry visible until it is dropped. `None` if a standalone node could not
@@ -102,6 +105,7 @@ impl LocalNode {
     /// this machine.
     pub async fn open<N: Send + 'static>(
         setup: LocalSetup,
+        problem_catalog: ProblemCatalog,
         owners: Arc<dyn LocalOwners>,
         read_notes: impl FnOnce(PathBuf, DirectoryAge) -> N + Send + 'static,
     ) -> anyhow::Result<(Self, N)> {
@@ -177,6 +181,7 @@ impl LocalNode {
             marks,
             listeners,
             process,
+            problem_catalog,
             entry,
             registration,
         };

@@ -170,7 +170,11 @@ impl StartingMember {
 
         let view = gossip.view();
         let moves = GroupMoves::default();
-        let reports = ReportClient::new(joined.links.clone(), view.clone());
+        let reports = ReportClient::new(
+            joined.links.clone(),
+            view.clone(),
+            joined.local.problem_catalog,
+        );
         let queries = NodeQueryClient::new(
             joined.node(),
             joined.links.clone(),
@@ -292,7 +296,8 @@ impl ClusterMember {
             self.surveyor.clone().monitor_health(),
         );
 
-        let past_events = PastEventFile::restore(&local.dir, tasks.problems());
+        let past_events =
+            PastEventFile::restore(&local.dir, tasks.problems(), local.problem_catalog);
         tasks.spawn(
             TaskKind::Service,
             "past-events",

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::{Problem, kinds};
 use callboard_types::bucket::StateBucket;
 use callboard_types::{ActorKey, ShardKey};
 use callboard_util::human;
@@ -40,7 +40,7 @@ pub async fn monitor(joined: Arc<JoinedNode>) {
             .iter()
             .filter(|(key, _)| joined.owners().epoch(map.partition_for(key)).is_some());
         joined.tasks().problems().set(
-            ProblemKind::PartitionOutgrown,
+            kinds::PARTITION_OUTGROWN,
             owned.map(|(key, bytes)| problem(key, *bytes)),
         );
 
@@ -98,7 +98,7 @@ fn problem(key: &ActorKey, bytes: u64) -> Problem {
         "{subject} takes {} of one partition, and no split divides it",
         human::size(bytes)
     );
-    Problem::new(ProblemKind::PartitionOutgrown, description, advice).with_subject(subject)
+    Problem::new(kinds::PARTITION_OUTGROWN, description, advice).with_subject(subject)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem, ProblemCatalog, kinds};
 use callboard_cluster_core::view::ClusterView;
 use callboard_network::gossip::GossipHandle;
 use callboard_network::node_client::NodeClient;
@@ -46,11 +46,20 @@ const SYNC_RESULT_TTL: Duration = Duration::from_secs(1);
 pub struct ReportClient {
     links: Arc<dyn NodeClient>,
     view: watch::Receiver<Arc<ClusterView>>,
+    catalog: ProblemCatalog,
 }
 
 impl ReportClient {
-    pub fn new(links: Arc<dyn NodeClient>, view: watch::Receiver<Arc<ClusterView>>) -> Self {
-        Self { links, view }
+    pub fn new(
+        links: Arc<dyn NodeClient>,
+        view: watch::Receiver<Arc<ClusterView>>,
+        catalog: ProblemCatalog,
+    ) -> Self {
+        Self {
+            links,
+            view,
+            catalog,
+        }
     }
 
     /// Requests a report once. Returns `None` if the node does not respond in time, or its response
@@ -61,7 +70,7 @@ impl ReportClient {
         } else {
             DOWN_NODE_TIMEOUT
         };
-        status_report::decode(self.request(node, timeout).await?).ok()
+        status_report::decode(self.request(node, timeout).await?, self.catalog).ok()
     }
 
     /// Requests a report with retries, for a caller that treats an unresponsive node as lost.
@@ -71,7 +80,7 @@ impl ReportClient {
                 break;
             }
             if let Some(message) = self.request(node, ATTEMPT_TIMEOUT).await {
-                return status_report::decode(message).ok();
+                return status_report::decode(message, self.catalog).ok();
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -194,7 +203,7 @@ pub fn local_report(groups: &Groups, owners: &dyn LocalOwners) -> StatusReport {
 pub fn corruption_problem(witnesses: &BTreeSet<GroupId>, advice: &str) -> Problem {
     const SUMMARY: &str = "data on disk is damaged, so its copies do not count";
     let stopped = match (witnesses.first(), witnesses.len()) {
-        (None, _) => return Problem::new(ProblemKind::DamagedCopy, SUMMARY, advice),
+        (None, _) => return Problem::new(kinds::DAMAGED_COPY, SUMMARY, advice),
         (Some(only), 1) => format!("partition {only}"),
         (Some(_), count) => format!("{count} partitions"),
     };
@@ -202,5 +211,5 @@ pub fn corruption_problem(witnesses: &BTreeSet<GroupId>, advice: &str) -> Proble
     let description = format!(
         "{SUMMARY}; for {stopped} it applies no writes, and serves no reminders and events"
     );
-    Problem::new(ProblemKind::DamagedCopy, description, advice)
+    Problem::new(kinds::DAMAGED_COPY, description, advice)
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::{Problem, ProblemCatalog, kinds};
 use callboard_network::peer::LinkRoute;
 use callboard_proto::calls as wire;
 use callboard_raft::{
@@ -105,7 +105,7 @@ impl StatusReport {
     pub fn is_corrupt(&self) -> bool {
         self.problems
             .iter()
-            .any(|problem| problem.kind == ProblemKind::DamagedCopy)
+            .any(|problem| problem.kind == kinds::DAMAGED_COPY)
     }
 
     /// The report of the node's replica of this group. `None` if it holds none.
@@ -224,7 +224,7 @@ fn encode_problem(problem: Problem) -> wire::ReportedProblem {
     }
 }
 
-fn decode_problem(message: wire::ReportedProblem) -> Problem {
+fn decode_problem(message: wire::ReportedProblem, catalog: ProblemCatalog) -> Problem {
     let wire::ReportedProblem {
         kind,
         subject,
@@ -235,7 +235,7 @@ fn decode_problem(message: wire::ReportedProblem) -> Problem {
     } = message;
     let since = since_us.map(Timestamp::from_micros);
     Problem {
-        kind: ProblemKind::from_name(&kind),
+        kind: catalog.lookup(&kind),
         subject,
         what,
         advice,
@@ -346,7 +346,7 @@ fn encode_group(report: &GroupReport) -> wire::GroupReport {
 /// # Errors
 ///
 /// A replica has no role, or one that this version does not know.
-pub fn decode(message: wire::Report) -> Result<StatusReport, MissingRole> {
+pub fn decode(message: wire::Report, catalog: ProblemCatalog) -> Result<StatusReport, MissingRole> {
     let groups = message
         .groups
         .into_iter()
@@ -358,7 +358,11 @@ pub fn decode(message: wire::Report) -> Result<StatusReport, MissingRole> {
         groups,
         keys: message.keys,
         neighbour: message.neighbour.map(NodeId),
-        problems: message.problems.into_iter().map(decode_problem).collect(),
+        problems: message
+            .problems
+            .into_iter()
+            .map(|problem| decode_problem(problem, catalog))
+            .collect(),
         waiting_reminders,
         slowest_sync: Duration::from_micros(message.slowest_sync_us),
         routes: message.routes.into_iter().map(decode_route).collect(),
@@ -468,7 +472,7 @@ mod tests {
             keys: 3,
             neighbour: Some(NodeId(9)),
             problems: vec![
-                Problem::new(ProblemKind::DiskFull, "what", "advice")
+                Problem::new(kinds::DISK_FULL, "what", "advice")
                     .with_subject("a")
                     .since(Timestamp(4)),
             ],
@@ -487,8 +491,9 @@ mod tests {
             },
         };
         let bytes = encode(&report).encode_to_vec();
+        let message = wire::Report::decode(&*bytes).expect("a message");
         assert_eq!(
-            decode(wire::Report::decode(&*bytes).expect("a message")).expect("it is valid"),
+            decode(message, ProblemCatalog::BASE).expect("it is valid"),
             report
         );
         let nodes = |sets: Vec<BTreeSet<NodeId>>| -> Vec<Vec<u64>> {

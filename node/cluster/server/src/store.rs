@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use callboard_base::blocking::spawn_blocking;
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::{Problem, kinds};
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_base::{clock, descriptors};
 use callboard_config::{Config, NodeRole};
@@ -207,7 +207,7 @@ fn report_lost_writes(tasks: &Tasks) {
     let advice =
         "check the latest data of your apps, or restore a backup. See `callboard help data`";
     tasks.problems().record(
-        Problem::new(ProblemKind::WritesLost, description, advice).with_subject("start"),
+        Problem::new(kinds::WRITES_LOST, description, advice).with_subject("start"),
         1,
     );
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::{Problem, kinds};
 use callboard_machine::meta::{MetaCommand, MetaRejection, MetaResponse, MetaState};
 use callboard_network::meta::{self, MetaClient};
 use callboard_network::protocol::latest_protocol;
@@ -126,13 +126,13 @@ pub(crate) fn problem(state: &MetaState) -> Option<Problem> {
             let description =
                 format!("an upgrade is under way. These nodes have the earlier version: {older}");
             Some(Problem::new(
-                ProblemKind::UpgradeUnfinished,
+                kinds::UPGRADE_UNFINISHED,
                 description,
                 "restart them one by one with the later version",
             ))
         }
         None => Some(Problem::new(
-            ProblemKind::UpgradeUnfinished,
+            kinds::UPGRADE_UNFINISHED,
             "all nodes have the later version",
             "`callboard upgrade --finish` switches it on",
         )),

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::{Problem, kinds};
 use callboard_dapr::actor_config::MAX_DRAIN;
 use callboard_util::Instant;
 
@@ -76,7 +76,7 @@ impl AppOutage {
             )
         };
         Some(Problem::new(
-            ProblemKind::AppDown,
+            kinds::APP_DOWN,
             format!("app {app_id} {symptom}"),
             advice,
         ))

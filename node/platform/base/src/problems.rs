@@ -7,13 +7,19 @@
 //!
 //! The list is in memory. After a restart, each part raises its conditions again, and the node
 //! restores the past events from a file. The list logs past events, but no conditions.
+//!
+//! Each building block declares its own kinds with [`problem_kinds!`](crate::problem_kinds), and
+//! [`kinds`] has the others. The wiring of the node joins them in a [`ProblemCatalog`].
 
+mod catalog;
 mod kind;
+pub mod kinds;
 mod list;
 
 use std::fmt;
 
 use callboard_types::Timestamp;
+pub use catalog::ProblemCatalog;
 pub use kind::ProblemKind;
 pub use list::NodeProblems;
 

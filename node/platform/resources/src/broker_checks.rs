@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::{Problem, kinds};
 use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_dapr::pubsub::subscription::TopicSubscription;
 
@@ -34,7 +34,7 @@ pub(super) fn remote_fault(name: &str) -> ResourceFault {
 /// Builds the problem for a Component that names a remote broker.
 pub(super) fn remote_problem(name: String) -> Problem {
     Problem::new(
-        ProblemKind::BrokerNotReached,
+        kinds::BROKER_NOT_REACHED,
         format!("the Component {name} {REMOTE}"),
         ADVICE,
     )

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use callboard_actors_core::fence::{WriteResponse, WriteToken};
 use callboard_actors_core::handlers::{TurnContext, WriteOrigin, WriteTarget};
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::Problem;
 use callboard_base::tasks::Tasks;
 use callboard_http::trace_context::SpanContext;
 use callboard_machine::partition::ActorOp;
@@ -23,6 +23,7 @@ use crate::error::Error;
 use crate::host::ActorHost;
 use crate::host::handlers::turn_context;
 use crate::host::write_lock::{WriteLock, WriteLockGuard};
+use crate::problems::WRITES_IN_DOUBT;
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::protocol::{ActorRequest, WriteAuthor};
 use crate::router::ActorRouter;
@@ -383,5 +384,5 @@ fn writes_in_doubt(ActorKey { actor_type, .. }: &ActorKey) -> Problem {
     );
     let advice = "look for a crash or a server timeout in the app's log, and let turns pass \
                   their traceparent on";
-    Problem::new(ProblemKind::WritesInDoubt, summary, advice).with_subject(&**actor_type)
+    Problem::new(WRITES_IN_DOUBT, summary, advice).with_subject(&**actor_type)
 }

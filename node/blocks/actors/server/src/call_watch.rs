@@ -18,6 +18,7 @@ use callboard_types::{NodeId, PartitionId};
 use crate::live_calls::CallSurvey;
 use crate::owner::SlowCalls;
 use crate::partition_owners::PartitionOwners;
+use crate::problems::{DEADLOCK, DEADLOCK_SUSPECTED, TURN_STUCK};
 use crate::protocol::TURN_WAIT;
 
 /// The bounds of the interval between two checks.
@@ -86,9 +87,9 @@ impl DeadlockWatch {
             );
             let advice = "`callboard calls` shows such turns and their apps. If a handler hangs, \
                           restart its app";
-            Problem::new(ProblemKind::TurnStuck, summary, advice).with_subject(subject)
+            Problem::new(TURN_STUCK, summary, advice).with_subject(subject)
         });
-        self.tasks.problems().set(ProblemKind::TurnStuck, problems);
+        self.tasks.problems().set(TURN_STUCK, problems);
     }
 
     /// Logs the slow calls, and returns the time until the next call becomes slow.
@@ -164,9 +165,9 @@ impl DeadlockWatch {
             };
 
             let kind = if cycle.is_certain {
-                ProblemKind::Deadlock
+                DEADLOCK
             } else {
-                ProblemKind::DeadlockSuspected
+                DEADLOCK_SUSPECTED
             };
             problems.push(cycle_problem(kind, text));
             if lines < MAX_LOG_LINES && state.scheduler.calls.record_cycle(victim, &line) {
@@ -190,7 +191,7 @@ impl DeadlockWatch {
     }
 
     fn report_cycles(&self, cycles: &[Problem]) {
-        for kind in [ProblemKind::Deadlock, ProblemKind::DeadlockSuspected] {
+        for kind in [DEADLOCK, DEADLOCK_SUSPECTED] {
             self.tasks.problems().set(
                 kind,
                 cycles.iter().filter(|cycle| cycle.kind == kind).cloned(),
@@ -200,7 +201,7 @@ impl DeadlockWatch {
 }
 
 fn cycle_problem(kind: ProblemKind, cycle: String) -> Problem {
-    let verb = if kind == ProblemKind::Deadlock {
+    let verb = if kind == DEADLOCK {
         "wait"
     } else {
         "seem to wait"

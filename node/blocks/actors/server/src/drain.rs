@@ -7,7 +7,7 @@ use std::time::Duration;
 use callboard_actors_core::final_drain::{FinalDrain, NeededCalls};
 use callboard_actors_core::mailbox::MailboxCounts;
 use callboard_base::clock;
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem};
 use callboard_network::queries::NodeQueryClient;
 use callboard_types::{NodeId, PartitionMap};
 use callboard_util::Instant;
@@ -17,6 +17,7 @@ use crate::live_calls::fetch_hosted_turns;
 use crate::owner::{NextOwner, OwnerState, PartitionOwner};
 use crate::owner_cache::OwnerCache;
 use crate::partition_owners::PartitionOwners;
+use crate::problems::TURNS_CUT;
 use crate::stop_flags::StopFlags;
 
 /// How often a node that stops checks what still runs.
@@ -83,7 +84,7 @@ impl ActorDrain<'_> {
             let advice =
                 "run two storage nodes and two instances of the app: see `callboard help clusters`";
             self.problems
-                .record(Problem::new(ProblemKind::TurnsCut, summary, advice), 1);
+                .record(Problem::new(TURNS_CUT, summary, advice), 1);
         }
 
         self.stop.close();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use callboard_actors_core::handlers::ActorDigest;
 use callboard_base::clock;
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::Problem;
 use callboard_base::tasks::Tasks;
 use callboard_types::ActorKey;
 use callboard_util::human;
@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 
 use crate::owner::host_catalog::HostCatalog;
 use crate::partition_owners::PartitionOwners;
+use crate::problems::{ACTORS_QUARANTINED, COMMIT_MODES_DIFFER, NO_HOST};
 use crate::unhosted::{UnhostedTypes, WaitingWork};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -51,9 +52,9 @@ impl HostProblems {
             }
             logged = lines;
 
-            problems.set(ProblemKind::NoHost, unhosted);
-            problems.set(ProblemKind::ActorsQuarantined, quarantine);
-            problems.set(ProblemKind::CommitModesDiffer, commit_modes);
+            problems.set(NO_HOST, unhosted);
+            problems.set(ACTORS_QUARANTINED, quarantine);
+            problems.set(COMMIT_MODES_DIFFER, commit_modes);
 
             tokio::select! {
                 biased;
@@ -94,7 +95,7 @@ impl HostProblems {
         };
         let timeout = host.handlers().orphan_timeout;
         Some(Problem::new(
-            ProblemKind::ActorsQuarantined,
+            ACTORS_QUARANTINED,
             format!(
                 "the app may still run handlers of {affected} that were cut off; such actors run \
                  elsewhere, or wait"
@@ -120,7 +121,7 @@ impl HostProblems {
                      or it is reentrant"
                 );
                 Problem::new(
-                    ProblemKind::CommitModesDiffer,
+                    COMMIT_MODES_DIFFER,
                     summary,
                     "correct the flag, or switch reentrancy off",
                 )
@@ -142,7 +143,7 @@ impl HostProblems {
                 );
                 let advice =
                     format!("give --commit-at-turn-end {name} to all instances of the app");
-                Problem::new(ProblemKind::CommitModesDiffer, summary, advice).with_subject(&**name)
+                Problem::new(COMMIT_MODES_DIFFER, summary, advice).with_subject(&**name)
             });
 
         not_hosted.chain(differing).collect()

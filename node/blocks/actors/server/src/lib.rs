@@ -187,6 +187,7 @@ mod owner_cache;
 mod ownership_proof;
 mod partition_owners;
 mod peer_requests;
+pub mod problems;
 pub mod protocol;
 mod router;
 mod runtime;

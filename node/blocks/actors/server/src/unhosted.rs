@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::Problem;
 use callboard_dapr::reminder::job;
 use callboard_util::Instant;
 
+use crate::problems::NO_HOST;
 use crate::protocol::handover::TypeKey;
 
 /// How long work waits before it is listed as a problem. An app that is back within this time has
@@ -88,7 +89,7 @@ fn no_host_problem((namespace, actor_type): &TypeKey, work: WaitingWork) -> Prob
             "due jobs wait for the app {app_id} in the namespace {namespace}, which does not run"
         );
         let advice = "start the app, or delete its jobs";
-        return Problem::new(ProblemKind::NoHost, summary, advice)
+        return Problem::new(NO_HOST, summary, advice)
             .with_subject(format!("{namespace}/{app_id}/jobs"));
     }
 
@@ -106,8 +107,7 @@ fn no_host_problem((namespace, actor_type): &TypeKey, work: WaitingWork) -> Prob
         "{name} wait for the actor type {actor_type}, which no app in the namespace {namespace} \
          hosts"
     );
-    Problem::new(ProblemKind::NoHost, summary, advice)
-        .with_subject(format!("{namespace}/{actor_type}/{name}"))
+    Problem::new(NO_HOST, summary, advice).with_subject(format!("{namespace}/{actor_type}/{name}"))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use std::time::Duration;
 use callboard_actors::Actors;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_base::clock;
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem, kinds};
 use callboard_ingress_core::cache::{
     CacheEntryId, CacheError, CacheRemoval, CacheRow, CacheWrite, EncodedCacheValue,
 };
@@ -158,8 +158,7 @@ fn cache_full(proxy: &str) -> Problem {
     let summary = format!("the cache of the proxy {proxy} was full, and has refused entries");
     let advice = "let its entries expire sooner, or raise `cacheMegabytes` in the environment of \
                   the ingress";
-    Problem::new(ProblemKind::AppLimitReached, summary, advice)
-        .with_subject(format!("cache/{proxy}"))
+    Problem::new(kinds::APP_LIMIT_REACHED, summary, advice).with_subject(format!("cache/{proxy}"))
 }
 
 fn unavailable(error: impl std::error::Error) -> CacheError {

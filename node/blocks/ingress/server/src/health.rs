@@ -3,13 +3,14 @@
 //! The texts give no reasons, because an error of a parser may quote a secret. The log has the
 //! reasons.
 
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem};
 use callboard_config::IngressConfig;
 use callboard_ingress_core::bundle::BundleKind;
 
 use super::bundle::{kind_name, missing_hook_flows};
 use super::deployments::ServedProxies;
 use super::sources::DesiredDeployments;
+use crate::problems::{INGRESS_DEGRADED, INGRESS_DOWN};
 
 const SEE_LOG: &str = "read the reason in the log of that node, and correct it";
 
@@ -23,15 +24,15 @@ pub(crate) fn report(
     let summary = "the ingress refuses all requests, because it cannot read its environment";
     let down = served
         .is_environment_missing
-        .then(|| Problem::new(ProblemKind::IngressDown, summary, SEE_LOG));
-    problems.set(ProblemKind::IngressDown, down);
+        .then(|| Problem::new(INGRESS_DOWN, summary, SEE_LOG));
+    problems.set(INGRESS_DOWN, down);
 
     let degradations = if served.is_environment_missing {
         Vec::new()
     } else {
         find_degradations(desired, served, config)
     };
-    problems.set(ProblemKind::IngressDegraded, degradations);
+    problems.set(INGRESS_DEGRADED, degradations);
 }
 
 fn find_degradations(
@@ -64,7 +65,7 @@ fn find_degradations(
         ),
     ];
 
-    let degraded = |summary: String| Problem::new(ProblemKind::IngressDegraded, summary, SEE_LOG);
+    let degraded = |summary: String| Problem::new(INGRESS_DEGRADED, summary, SEE_LOG);
     let failed = checks.into_iter().filter(|(_, has_failed, _)| *has_failed);
     let mut problems: Vec<_> = failed
         .map(|(subject, _, summary)| degraded(summary.to_owned()).with_subject(subject))
@@ -89,7 +90,7 @@ fn find_degradations(
     for name in missing_hook_flows(&desired.bundles, &served.environment.settings) {
         let summary = format!("a flow hook fails, because its shared flow {name} is not deployed");
         let problem = Problem::new(
-            ProblemKind::IngressDegraded,
+            INGRESS_DEGRADED,
             summary,
             "deploy the shared flow, or remove the hook",
         );
@@ -126,7 +127,7 @@ fn directory_without_hook(desired: &DesiredDeployments) -> Option<Problem> {
         other.environment
     );
     let advice = "correct `name` in the environment file, or give that environment such a hook too";
-    Some(Problem::new(ProblemKind::IngressDegraded, summary, advice).with_subject("folder"))
+    Some(Problem::new(INGRESS_DEGRADED, summary, advice).with_subject("folder"))
 }
 
 #[cfg(test)]
@@ -183,16 +184,13 @@ mod tests {
         let problems = NodeProblems::default();
         let mut wanted = DesiredDeployments::default();
         for (environment, expected) in [
-            ("name: [", Some((ProblemKind::IngressDown, ""))),
+            ("name: [", Some((INGRESS_DOWN, ""))),
             ("name: prod", None),
-            ("name: [", Some((ProblemKind::IngressDegraded, "files"))),
-            (
-                "routes: {/a: 'app:b'}",
-                Some((ProblemKind::IngressDegraded, "routes")),
-            ),
+            ("name: [", Some((INGRESS_DEGRADED, "files"))),
+            ("routes: {/a: 'app:b'}", Some((INGRESS_DEGRADED, "routes"))),
             (
                 "apiKeys: [{key: {file: /not/on/this/node}}]",
-                Some((ProblemKind::IngressDegraded, "secrets")),
+                Some((INGRESS_DEGRADED, "secrets")),
             ),
             ("name: prod", None),
         ] {

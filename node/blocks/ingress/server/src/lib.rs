@@ -112,6 +112,7 @@ mod oauth_tokens;
 mod outside;
 mod pace;
 mod probes;
+pub mod problems;
 pub mod quotas;
 mod scripts;
 mod secrets;

@@ -1,8 +1,10 @@
 //! Reports events that were lost for a reason other than the app's decision, an operator's, or
 //! their expiry.
 
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem};
 use callboard_types::TopicKey;
+
+use crate::problems::EVENTS_DROPPED;
 
 /// Why events are gone.
 #[derive(Clone, Copy)]
@@ -46,7 +48,7 @@ pub(crate) fn record(problems: &NodeProblems, topic: &TopicKey, cause: DropCause
     let subject = format!("{}/{topic}/{subject}", topic.namespace);
     if count > 0 {
         problems.record(
-            Problem::new(ProblemKind::EventsDropped, description, advice).with_subject(subject),
+            Problem::new(EVENTS_DROPPED, description, advice).with_subject(subject),
             count,
         );
     }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use callboard_actors::Error;
 use callboard_base::clock;
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem, kinds};
 use callboard_machine::limits::MAX_GROUPS;
 use callboard_machine::partition::topic::GroupRecord;
 use callboard_pubsub_core::registration::GroupSettings;
@@ -160,7 +160,7 @@ impl GroupClaims {
     pub(crate) fn report_refused(&self, refused: &[RegisteredGroup]) {
         let problems = &self.problems;
         let Some((topic, _)) = refused.first() else {
-            return problems.clear(ProblemKind::AppLimitReached, SUBJECT);
+            return problems.clear(kinds::APP_LIMIT_REACHED, SUBJECT);
         };
 
         let app_id = &self.app_id;
@@ -171,7 +171,7 @@ impl GroupClaims {
         );
         let advice = "remove groups that it does not need, with `callboard topics remove-group`";
         problems.raise(
-            Problem::new(ProblemKind::AppLimitReached, description, advice).with_subject(SUBJECT),
+            Problem::new(kinds::APP_LIMIT_REACHED, description, advice).with_subject(SUBJECT),
         );
     }
 }

@@ -2,20 +2,18 @@
 
 use callboard_admin::topics::TopicLine;
 use callboard_base::clock;
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem};
 
 use crate::broker::Broker;
 use crate::lag_trends::LagTrends;
+use crate::problems::{EVENTS_PARKED, GROUP_ABSENT, LAG_GROWING};
 
 /// Updates the problems for the partitions that this node owns.
 pub fn update(broker: &Broker, trends: &LagTrends, problems: &NodeProblems) {
     let topics = broker.owned_topics().topics;
-    problems.set(ProblemKind::EventsParked, parked_events(&topics));
-    problems.set(
-        ProblemKind::LagGrowing,
-        trends.observe(&topics, clock::wall()),
-    );
-    problems.set(ProblemKind::GroupAbsent, broker.absent_groups());
+    problems.set(EVENTS_PARKED, parked_events(&topics));
+    problems.set(LAG_GROWING, trends.observe(&topics, clock::wall()));
+    problems.set(GROUP_ABSENT, broker.absent_groups());
 }
 
 fn parked_events(topics: &[TopicLine]) -> Vec<Problem> {
@@ -31,9 +29,7 @@ fn parked_events(topics: &[TopicLine]) -> Vec<Problem> {
                 "{}/{}/{}/{}",
                 line.namespace, line.pubsub, line.topic, group.group
             );
-            parked.push(
-                Problem::new(ProblemKind::EventsParked, description, advice).with_subject(subject),
-            );
+            parked.push(Problem::new(EVENTS_PARKED, description, advice).with_subject(subject));
         }
     }
     parked

@@ -8,10 +8,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use callboard_admin::topics::{ConsumerGroupLine, TopicLine};
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::Problem;
 use callboard_types::Timestamp;
 use callboard_util::human::rfc3339;
 use parking_lot::Mutex;
+
+use crate::problems::LAG_GROWING;
 
 /// How long a lag is watched before it is judged.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -58,7 +60,7 @@ impl LagTrends {
                     let advice = "start or add instances of its app, or look for handlers that \
                          hang or fail: see `callboard top`";
                     problems.push(
-                        Problem::new(ProblemKind::LagGrowing, description, advice)
+                        Problem::new(LAG_GROWING, description, advice)
                             .with_subject(subject.as_str()),
                     );
                 }

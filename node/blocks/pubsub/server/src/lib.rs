@@ -79,5 +79,6 @@ mod dropped;
 pub mod group_claims;
 pub mod group_problems;
 pub mod lag_trends;
+pub mod problems;
 pub mod subscriber;
 pub mod subscriber_sync;

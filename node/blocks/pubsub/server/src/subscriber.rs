@@ -37,7 +37,6 @@ use std::time::Duration;
 use callboard_actors::Actors;
 use callboard_app::AppChannel;
 use callboard_base::clock;
-use callboard_base::problems::ProblemKind;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::Config;
 use callboard_dapr::pubsub::component::PubsubComponent;
@@ -60,6 +59,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::alias_resolver::AliasResolver;
 use crate::broker::EventReceiver;
+use crate::problems::SUBSCRIPTION_REFUSED;
 use calls::PendingEvent;
 use handler::TopicHandler;
 use listing::{ListRequests, ListedEntries};
@@ -568,9 +568,7 @@ impl Subscriber {
         for ended in previous {
             ended.handler.closed.cancel();
         }
-        parts
-            .problems
-            .set(ProblemKind::SubscriptionRefused, refused);
+        parts.problems.set(SUBSCRIPTION_REFUSED, refused);
         self.update_offers(&table.served);
         self.0.is_resolved.send_replace(is_resolved);
     }

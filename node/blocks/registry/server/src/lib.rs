@@ -101,6 +101,7 @@ mod names;
 mod peers;
 mod polls;
 pub mod presence;
+pub mod problems;
 mod readiness;
 mod refusals;
 mod registry;

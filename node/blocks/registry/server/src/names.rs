@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::{Problem, kinds};
 use callboard_registry_core::names::{
     self, ClaimPreview, ClaimVerdict, LIMIT_REACHED, NameClaim, OwnedKind, OwnedName, OwnedPeriod,
 };
@@ -19,6 +19,7 @@ use tokio::sync::{Notify, OnceCell, watch};
 use tokio::time::Instant;
 
 use crate::context::RegistryContext;
+use crate::problems::NAME_REFUSED;
 use crate::requests::RequestRouter;
 use crate::rows::LocalRows;
 use crate::watchers::WatcherTable;
@@ -138,8 +139,7 @@ impl NameKeeper {
             let advice =
                 "let the app delete what it does not need; `callboard help owners` has the limits";
             self.context.tasks.problems().record(
-                Problem::new(ProblemKind::AppLimitReached, summary, advice)
-                    .with_subject("registry"),
+                Problem::new(kinds::APP_LIMIT_REACHED, summary, advice).with_subject("registry"),
                 1,
             );
         }
@@ -258,7 +258,7 @@ impl NameKeeper {
                 kind.as_str(),
                 name.text
             );
-            Some(Problem::new(ProblemKind::NameRefused, summary, advice).with_subject(subject))
+            Some(Problem::new(NAME_REFUSED, summary, advice).with_subject(subject))
         };
 
         let verdicts = preview.into_iter().flat_map(|preview| &preview.verdicts);
@@ -274,6 +274,6 @@ impl NameKeeper {
         self.context
             .tasks
             .problems()
-            .set(ProblemKind::NameRefused, listed.values().flatten().cloned());
+            .set(NAME_REFUSED, listed.values().flatten().cloned());
     }
 }

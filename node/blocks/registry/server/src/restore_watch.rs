@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::Problem;
 use callboard_base::tasks::Tasks;
 use callboard_machine::partition::{HoldScope, RestoreHold};
 use callboard_raft::Groups;
@@ -17,6 +17,7 @@ use callboard_registry_core::restore_mark::{OpenRestore, RestoreMark, RestorePha
 use callboard_types::Timestamp;
 use futures_util::future::BoxFuture;
 
+use crate::problems::RESTORE_UNFINISHED;
 use crate::registry::ServiceRegistry;
 
 const HOLD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,9 +41,7 @@ pub async fn follow(
             .as_ref()
             .map(unfinished_problem)
             .or_else(|| unmarked_problem(&holds));
-        tasks
-            .problems()
-            .set(ProblemKind::RestoreUnfinished, current_problem);
+        tasks.problems().set(RESTORE_UNFINISHED, current_problem);
 
         if missing_hold(&mark, &holds).is_some() {
             tokio::select! {
@@ -102,7 +101,7 @@ fn unmarked_problem(holds: &[Arc<RestoreHold>]) -> Option<Problem> {
     let advice =
         "run its command again with --overwrite, or give it up with `callboard restore --abandon`";
     let is_held = holds.iter().any(|hold| hold.scope != HoldScope::Released);
-    is_held.then(|| Problem::new(ProblemKind::RestoreUnfinished, summary, advice))
+    is_held.then(|| Problem::new(RESTORE_UNFINISHED, summary, advice))
 }
 
 fn unfinished_problem(open: &OpenRestore) -> Problem {
@@ -117,8 +116,7 @@ fn unfinished_problem(open: &OpenRestore) -> Problem {
     );
     let advice = "if its command has stopped, run it again, or give it up with `callboard \
                   restore --abandon`";
-    Problem::new(ProblemKind::RestoreUnfinished, summary, advice)
-        .since(Timestamp::from_micros(open.since))
+    Problem::new(RESTORE_UNFINISHED, summary, advice).since(Timestamp::from_micros(open.since))
 }
 
 #[cfg(test)]

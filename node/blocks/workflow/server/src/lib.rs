@@ -74,6 +74,7 @@ mod handle;
 mod lanes;
 mod load;
 mod owner;
+pub mod problems;
 mod protocol;
 mod results;
 pub mod search;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
+use callboard_base::problems::ProblemCatalog;
 use callboard_base::tasks::ShutdownSignal;
 use callboard_network::peer::{Kind, NodeIdentity, NodeLinks};
 use callboard_os::checksum::CorruptFile;
@@ -186,7 +187,9 @@ async fn check_redundancy(membership: &FormerMembership, node: NodeId, peers: &N
     let reports = responses
         .filter_map(|(peer, response)| {
             let report = wire::Report::decode(response).ok()?;
-            Some((peer.node, status_report::decode(report).ok()?))
+            // No problem of a building block affects this decision.
+            let report = status_report::decode(report, ProblemCatalog::BASE).ok()?;
+            Some((peer.node, report))
         })
         .collect();
 

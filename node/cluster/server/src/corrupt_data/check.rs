@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
-use callboard_base::problems::{NodeProblems, ProblemKind};
+use callboard_base::problems::{NodeProblems, kinds};
 use callboard_base::tasks::{ShutdownSignal, Tasks};
 use callboard_cluster_core::view::{ClusterView, NodePresence};
 use callboard_config::{Config, DataDir};
@@ -112,7 +112,7 @@ impl DataCheck {
 
             match &mut repair {
                 Some(repair) => self.try_repair(repair, problems).await,
-                None => problems.clear(ProblemKind::DamagedCopy, ""),
+                None => problems.clear(kinds::DAMAGED_COPY, ""),
             }
         }
     }

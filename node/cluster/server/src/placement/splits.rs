@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::{Problem, kinds};
 use callboard_machine::meta::{MetaCommand, MetaResponse, MetaState};
 use callboard_raft::GroupStatus;
 use callboard_types::{GroupId, NodeId};
@@ -78,7 +78,7 @@ impl SplitProgress {
             "the cluster stays at {count} of {target} partitions: the split of partition \
              {partition} has not {overdue}"
         );
-        Some(Problem::new(ProblemKind::SplitStalled, description, advice))
+        Some(Problem::new(kinds::SPLIT_STALLED, description, advice))
     }
 }
 
@@ -124,10 +124,7 @@ pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
         let stalled = progress
             .observe(&state, clock::monotonic())
             .filter(|_| state.meta.replica_on(joined.node()).is_some());
-        joined
-            .tasks()
-            .problems()
-            .set(ProblemKind::SplitStalled, stalled);
+        joined.tasks().problems().set(kinds::SPLIT_STALLED, stalled);
 
         let child = state.running_split().map(|(parent, _)| parent.child());
         let child = child.filter(|child| joined.groups().partition(*child).is_some());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem, kinds};
 use callboard_network::gossip::GossipHandle;
 use callboard_network::peer::LinkRoute;
 
@@ -46,7 +46,7 @@ impl OwnProblemWatch {
     fn refresh_problems(&self) {
         let problems = self.joined.tasks().problems();
         (self.list_others)(problems);
-        problems.set(ProblemKind::UnsafeSetting, self.unsynced_log());
+        problems.set(kinds::UNSAFE_SETTING, self.unsynced_log());
 
         let has_problems = !problems.list().is_empty() || self.has_blocked_link();
         self.gossip
@@ -59,7 +59,7 @@ impl OwnProblemWatch {
         let description = "the log is not synced, so a power cut loses acknowledged writes";
         is_unsafe.then(|| {
             Problem::new(
-                ProblemKind::UnsafeSetting,
+                kinds::UNSAFE_SETTING,
                 description,
                 "start the node without --unsafe-no-sync",
             )

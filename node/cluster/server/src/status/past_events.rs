@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem, ProblemCatalog};
 use callboard_base::tasks::Tasks;
 use callboard_os::checksum;
 use callboard_os::small_files::read_line;
@@ -35,7 +35,7 @@ pub struct PastEventFile {
 
 impl PastEventFile {
     /// Adds the events of earlier processes with the data directory `dir` to `problems`.
-    pub fn restore(dir: &Path, problems: &NodeProblems) -> Self {
+    pub fn restore(dir: &Path, problems: &NodeProblems, catalog: ProblemCatalog) -> Self {
         let path = dir.join(PAST_EVENTS_FILE);
         let events = match read(&path) {
             Ok(events) => events,
@@ -52,14 +52,19 @@ impl PastEventFile {
         let now = clock::wall();
         for event in &events {
             problems.restore(
-                event.to_problem(),
+                event.to_problem(catalog),
                 Timestamp::from_micros(event.until_us).saturating_since(now),
             );
         }
 
         Self {
             path,
-            saved: Some(events.iter().map(SavedEvent::to_problem).collect()),
+            saved: Some(
+                events
+                    .iter()
+                    .map(|event| event.to_problem(catalog))
+                    .collect(),
+            ),
         }
     }
 
@@ -139,8 +144,8 @@ impl SavedEvent {
         }
     }
 
-    fn to_problem(&self) -> Problem {
-        let problem = Problem::new(ProblemKind::from_name(&self.kind), &self.what, &self.advice)
+    fn to_problem(&self, catalog: ProblemCatalog) -> Problem {
+        let problem = Problem::new(catalog.lookup(&self.kind), &self.what, &self.advice)
             .with_subject(&self.subject);
         Problem {
             count: self.count,
@@ -173,16 +178,21 @@ fn write(path: &Path, events: &[SavedEvent]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use callboard_base::problems::{ProblemKind, kinds};
+
     use super::*;
 
+    const TURNS_CUT: ProblemKind = ProblemKind::warning("turns-cut", u16::MAX);
+    const CATALOG: ProblemCatalog = ProblemCatalog::new(&[&[TURNS_CUT]]);
+
     fn event(subject: &str) -> Problem {
-        Problem::new(ProblemKind::TurnsCut, "what", "advice").with_subject(subject)
+        Problem::new(TURNS_CUT, "what", "advice").with_subject(subject)
     }
 
     /// Starts a node on `dir`, and stops it right after `work`. Returns its last list.
     async fn run(dir: &Path, work: impl FnOnce(&NodeProblems)) -> Vec<Problem> {
         let tasks = Tasks::new();
-        let file = PastEventFile::restore(dir, tasks.problems());
+        let file = PastEventFile::restore(dir, tasks.problems(), CATALOG);
         work(tasks.problems());
         tasks.stop();
         file.follow(tasks.clone()).await;
@@ -193,7 +203,7 @@ mod tests {
     async fn an_event_of_the_last_moment_survives_a_stop_and_a_condition_does_not() {
         let dir = tempfile::tempdir().unwrap();
         let before = run(dir.path(), |problems| {
-            problems.raise(Problem::new(ProblemKind::DiskFull, "what", "advice"));
+            problems.raise(Problem::new(kinds::DISK_FULL, "what", "advice"));
             problems.record(event("a"), 2);
         })
         .await;
@@ -223,7 +233,7 @@ mod tests {
         )
         .unwrap();
         let problems = NodeProblems::default();
-        PastEventFile::restore(dir.path(), &problems);
+        PastEventFile::restore(dir.path(), &problems, CATALOG);
         let minutes: Vec<_> = problems
             .past_events()
             .iter()

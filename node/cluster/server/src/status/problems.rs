@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::{Problem, kinds};
 use callboard_cluster_core::view::NodePresence;
 use callboard_machine::meta::StoredRole;
 use callboard_network::peer::LinkRoute;
@@ -21,19 +21,6 @@ use crate::shared_dir::SHARED_STORE;
 /// The maximum number of listed problems of one kind. A wrong firewall rule may affect each pair of
 /// nodes.
 const MAX_PER_KIND: usize = 20;
-/// The kinds for which it does not matter which nodes report them. Each subject is listed once.
-const CLUSTER_WIDE_KINDS: [ProblemKind; 10] = [
-    ProblemKind::NoHost,
-    ProblemKind::SplitStalled,
-    ProblemKind::RestoreUnfinished,
-    ProblemKind::BackupFailing,
-    ProblemKind::BackupKeysDiffer,
-    ProblemKind::GroupAbsent,
-    ProblemKind::EventsParked,
-    ProblemKind::LagGrowing,
-    ProblemKind::Deadlock,
-    ProblemKind::DeadlockSuspected,
-];
 
 /// A problem, and where it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -129,7 +116,7 @@ impl ProblemSearch<'_> {
         let survey = self.survey;
         for (node, report) in &survey.reports {
             for problem in &report.problems {
-                if CLUSTER_WIDE_KINDS.contains(&problem.kind) {
+                if problem.kind.is_cluster_wide() {
                     self.add_for_cluster([problem.clone()]);
                 } else {
                     let description = format!("on {}, {}", survey.name(*node), problem.what);
@@ -152,7 +139,7 @@ impl ProblemSearch<'_> {
                 let advice = "find the slow turns with `callboard calls`";
                 self.add_for_node(
                     *node,
-                    Problem::new(ProblemKind::RemindersWaiting, description, advice)
+                    Problem::new(kinds::REMINDERS_WAITING, description, advice)
                         .with_subject(actor_type),
                 );
             }
@@ -174,7 +161,7 @@ impl ProblemSearch<'_> {
                     "start the other nodes; if none has the writes, see `callboard help data`";
                 self.add_for_node(
                     *node,
-                    Problem::new(ProblemKind::WritesLost, description, advice).with_subject("log"),
+                    Problem::new(kinds::WRITES_LOST, description, advice).with_subject("log"),
                 );
             }
 
@@ -186,12 +173,8 @@ impl ProblemSearch<'_> {
                 );
                 self.add_for_node(
                     *node,
-                    Problem::new(
-                        ProblemKind::WritesLost,
-                        description,
-                        "see `callboard help data`",
-                    )
-                    .with_subject("store"),
+                    Problem::new(kinds::WRITES_LOST, description, "see `callboard help data`")
+                        .with_subject("store"),
                 );
             }
 
@@ -205,8 +188,7 @@ impl ProblemSearch<'_> {
                               deleted keys. See `callboard help data`";
                 self.add_for_node(
                     *node,
-                    Problem::new(ProblemKind::WritesLost, description, advice)
-                        .with_subject(directory),
+                    Problem::new(kinds::WRITES_LOST, description, advice).with_subject(directory),
                 );
             }
         }
@@ -247,7 +229,7 @@ impl ProblemSearch<'_> {
         );
         let advice = "start these nodes; if they are gone for good, `callboard recover` says how \
                       the cluster continues without them";
-        self.add_for_cluster([Problem::new(ProblemKind::NoMajority, description, advice)]);
+        self.add_for_cluster([Problem::new(kinds::NO_MAJORITY, description, advice)]);
     }
 
     fn check_leaders(&mut self, health: &ClusterHealth, summary: &ClusterSummary) {
@@ -259,7 +241,7 @@ impl ProblemSearch<'_> {
             .filter(|group| group.has_majority && !group.has_leader);
         if let Some(groups) = group_names(leaderless.map(|group| group.group)) {
             let description = format!("no leader has reported for: {groups}");
-            self.add_for_cluster([Problem::new(ProblemKind::NoLeader, description, advice)]);
+            self.add_for_cluster([Problem::new(kinds::NO_LEADER, description, advice)]);
         }
 
         // The halves of each split have no owner for a moment. That only lasts if a node fails, or
@@ -272,7 +254,7 @@ impl ProblemSearch<'_> {
         let is_splitting_normally = summary.partitions < summary.target_partitions
             && summary.down == 0
             && self.survey.unresponsive.is_empty()
-            && !reported.any(|problem| problem.kind == ProblemKind::SplitStalled);
+            && !reported.any(|problem| problem.kind == kinds::SPLIT_STALLED);
         let map = self.survey.state.partition_map();
         let unowned = summary
             .unowned
@@ -281,7 +263,7 @@ impl ProblemSearch<'_> {
             .filter(|group| !(is_splitting_normally && may_split_now(map, *group)));
         if let Some(groups) = group_names(unowned) {
             let description = format!("partitions without a known owner: {groups}");
-            self.add_for_cluster([Problem::new(ProblemKind::NoOwner, description, advice)]);
+            self.add_for_cluster([Problem::new(kinds::NO_OWNER, description, advice)]);
         }
     }
 
@@ -294,11 +276,8 @@ impl ProblemSearch<'_> {
                     "start it again; if it is gone for good, run `callboard remove {}`",
                     line.node
                 );
-                let problem = Problem::new(
-                    ProblemKind::NodeDown,
-                    format!("node {name} is down"),
-                    advice,
-                );
+                let problem =
+                    Problem::new(kinds::NODE_DOWN, format!("node {name} is down"), advice);
                 self.add_for_node(line.node, problem);
             }
         }
@@ -313,10 +292,7 @@ impl ProblemSearch<'_> {
                 survey.name(*node)
             );
             let advice = "check its load, its network and its log";
-            self.add_for_node(
-                *node,
-                Problem::new(ProblemKind::NodeSilent, description, advice),
-            );
+            self.add_for_node(*node, Problem::new(kinds::NODE_SILENT, description, advice));
         }
 
         for (node, offset_micros) in &survey.skewed_clocks {
@@ -327,7 +303,7 @@ impl ProblemSearch<'_> {
             );
             self.add_for_node(
                 *node,
-                Problem::new(ProblemKind::ClockOff, description, "set that clock"),
+                Problem::new(kinds::CLOCK_OFF, description, "set that clock"),
             );
         }
     }
@@ -345,10 +321,7 @@ impl ProblemSearch<'_> {
                 survey.name(*node)
             );
             let advice = "check that disk, and what else uses it";
-            self.add_for_node(
-                *node,
-                Problem::new(ProblemKind::DiskSlow, description, advice),
-            );
+            self.add_for_node(*node, Problem::new(kinds::DISK_SLOW, description, advice));
         }
 
         let is_storage = |node| {
@@ -369,10 +342,7 @@ impl ProblemSearch<'_> {
             let description = format!("the disk of {} is nearly full", survey.name(node));
             let advice = "make room there. Until then, other nodes own its actors if most have \
                           room, and its copies may fall behind";
-            self.add_for_node(
-                node,
-                Problem::new(ProblemKind::DiskShort, description, advice),
-            );
+            self.add_for_node(node, Problem::new(kinds::DISK_SHORT, description, advice));
         }
     }
 
@@ -407,7 +377,7 @@ impl ProblemSearch<'_> {
             let advice = "stop no other node meanwhile. If this lasts, read the log of that node";
             self.add_for_node(
                 node,
-                Problem::new(ProblemKind::CopiesBehind, description, advice).with_subject(subject),
+                Problem::new(kinds::COPIES_BEHIND, description, advice).with_subject(subject),
             );
         }
     }
@@ -446,8 +416,7 @@ impl ProblemSearch<'_> {
             );
             self.add_for_node(
                 line.to,
-                Problem::new(ProblemKind::TransferRestarted, description, advice)
-                    .with_subject(group),
+                Problem::new(kinds::TRANSFER_RESTARTED, description, advice).with_subject(group),
             );
         }
     }
@@ -477,7 +446,7 @@ impl ProblemSearch<'_> {
                 let advice = format!("open that TCP port. Until then, it {meanwhile}");
                 self.add_for_node(
                     *node,
-                    Problem::new(ProblemKind::LinkBlocked, description, advice)
+                    Problem::new(kinds::LINK_BLOCKED, description, advice)
                         .with_subject(other.to_string()),
                 );
             }
@@ -499,7 +468,7 @@ impl ProblemSearch<'_> {
                 let advice = format!("open {} for UDP, too", survey.address(*node));
                 self.add_for_node(
                     *node,
-                    Problem::new(ProblemKind::LinkBlocked, description, advice).with_subject("udp"),
+                    Problem::new(kinds::LINK_BLOCKED, description, advice).with_subject("udp"),
                 );
             }
         }
@@ -517,7 +486,7 @@ fn too_few_replicas(survey: &ClusterSurvey, summary: &ClusterSummary) -> Option<
         .as_ref()
         .map_or(0, |settings| settings.replicas);
     let problem = |description: &str, advice: &str| {
-        Some(Problem::new(ProblemKind::FewCopies, description, advice))
+        Some(Problem::new(kinds::FEW_COPIES, description, advice))
     };
 
     match summary.storage {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::problems::ProblemKind;
+use callboard_base::problems::{ProblemKind, kinds};
 use callboard_cluster_core::view::ClusterView;
 use callboard_machine::meta::{MetaState, StoredRole};
 use callboard_network::queries::NodeQueryClient;
@@ -42,10 +42,10 @@ const MAX_TROUBLED_NODES: usize = 64;
 /// The problems of running nodes that a check logs. Their texts have no measured values, so they
 /// stay the same.
 const LOGGED_PROBLEMS: [ProblemKind; 4] = [
-    ProblemKind::DiskSlow,
-    ProblemKind::CopiesBehind,
-    ProblemKind::NoLeader,
-    ProblemKind::LinkBlocked,
+    kinds::DISK_SLOW,
+    kinds::COPIES_BEHIND,
+    kinds::NO_LEADER,
+    kinds::LINK_BLOCKED,
 ];
 
 /// Builds a [`ClusterSurvey`] from the meta group, gossip and the nodes' reports. Clones share
@@ -322,7 +322,7 @@ impl ClusterSurveyor {
         self.first_seen.observe(&problems);
 
         let warnings = (
-            format_warning(&problems, &[ProblemKind::NoMajority]),
+            format_warning(&problems, &[kinds::NO_MAJORITY]),
             format_warning(&problems, &LOGGED_PROBLEMS),
         );
         *self.last_check.lock() = has_replicas.then(|| LastCheck {

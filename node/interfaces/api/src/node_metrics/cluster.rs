@@ -1,7 +1,6 @@
 //! Metrics of the cluster's health and of the node's replicas.
 
 use callboard_actors::PartitionOwners;
-use callboard_base::problems::ProblemKind;
 use callboard_cluster::status::{ClusterSummary, group_name};
 use callboard_cluster::{ClusterMember, STORE};
 use callboard_os::disk_space::{directory_size, free_bytes};
@@ -95,7 +94,7 @@ pub(super) fn health_metrics(member: &ClusterMember) -> Vec<MetricFamily> {
 fn problem_metrics(member: &ClusterMember) -> MetricFamily {
     let mut samples = Vec::new();
     if let Some(problems) = member.recent_problems() {
-        for kind in ProblemKind::ALL {
+        for kind in member.joined.local.problem_catalog.sorted() {
             let labels = [
                 ("kind", kind.name().to_owned()),
                 ("severity", kind.severity().to_owned()),
@@ -104,7 +103,7 @@ fn problem_metrics(member: &ClusterMember) -> MetricFamily {
                 labels,
                 problems
                     .iter()
-                    .filter(|entry| entry.problem.kind == *kind)
+                    .filter(|entry| entry.problem.kind == kind)
                     .count() as f64,
             ));
         }

@@ -7,7 +7,6 @@ use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{GetStats, GetStatus, ListCalls, ListNodes};
 use callboard_admin::stats::{CallFigures, ClusterStats};
 use callboard_base::clock;
-use callboard_base::problems::ProblemKind;
 use callboard_util::human::{self, pluralize};
 use futures_util::future::join4;
 
@@ -26,49 +25,41 @@ const MAX_ROWS: usize = 6;
 const MIN_ERRORS_FOR_WARNING: u64 = 5;
 /// The kinds of problems that have a page with details, each with its headline and that page's
 /// path.
-const HEADLINES: [(ProblemKind, &str, &str); 10] = [
+const HEADLINES: [(&str, &str, &str); 10] = [
     (
-        ProblemKind::NoMajority,
+        "no-majority",
         "Too many nodes are down, so a part of the cluster cannot serve.",
         "/cluster",
     ),
     (
-        ProblemKind::NoOwner,
+        "no-owner",
         "Some partitions have no owner, so calls of their actors wait.",
         "/cluster",
     ),
-    (ProblemKind::Deadlock, "A deadlock blocks calls.", "/calls"),
+    ("deadlock", "A deadlock blocks calls.", "/calls"),
     (
-        ProblemKind::NodeDown,
+        "node-down",
         "Not all nodes are up. The others serve all data.",
         "/cluster",
     ),
-    (ProblemKind::AppDown, "An app does not answer.", "/apps"),
+    ("app-down", "An app does not answer.", "/apps"),
+    ("events-parked", "Parked events wait for you.", "/topics"),
     (
-        ProblemKind::EventsParked,
-        "Parked events wait for you.",
-        "/topics",
-    ),
-    (
-        ProblemKind::LagGrowing,
+        "lag-growing",
         "A subscriber does not keep up with its events.",
         "/topics",
     ),
     (
-        ProblemKind::WorkflowsStalled,
+        "workflows-stalled",
         "Some workflows cannot go on.",
         "/workflows?status=STALLED",
     ),
     (
-        ProblemKind::WorkflowsWithoutWorker,
+        "workflows-without-worker",
         "Some workflows wait for a worker.",
         "/workflows",
     ),
-    (
-        ProblemKind::DeadlockSuspected,
-        "A deadlock is suspected.",
-        "/calls",
-    ),
+    ("deadlock-suspected", "A deadlock is suspected.", "/calls"),
 ];
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
@@ -133,11 +124,10 @@ fn verdict(status: &StatusAnswer) -> Markup {
         return healthy_notice(status);
     };
 
-    let kind = ProblemKind::from_name(&worst.kind);
-    let headline = HEADLINES.iter().find(|(other, ..)| *other == kind);
+    let headline = HEADLINES.iter().find(|(kind, ..)| *kind == worst.kind);
     let details = headline.map(|(_, _, path)| link("", "Show the details", (*path).to_owned()));
     let sentence = headline.map_or("The cluster needs attention.", |(_, sentence, _)| sentence);
-    let tone = if kind.is_critical() {
+    let tone = if worst.severity == "critical" {
         Tone::Bad
     } else {
         Tone::Warn
@@ -357,5 +347,13 @@ mod tests {
             .is_some()
         };
         assert_eq!([1, 50].map(is_shown), [false, true]);
+    }
+
+    #[test]
+    fn each_headline_is_for_a_documented_kind() {
+        let page = include_str!("../../../../../deploy/docs/problems.md");
+        for (kind, ..) in HEADLINES {
+            assert!(page.contains(&format!("\n| `{kind}` ")), "{kind}");
+        }
     }
 }

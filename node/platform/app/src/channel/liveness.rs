@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::{Problem, kinds};
 use callboard_http::client::http1::{OPEN, SendError};
 use callboard_util::Instant;
 use http::Method;
@@ -24,7 +24,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Dapr's default for health checks, which the SDKs serve for actors.
 const PROBE_PATH: &str = "/healthz";
 
-/// Keeps [`ProblemKind::AppDown`] current until it is dropped. `probes` must not share its
+/// Keeps [`kinds::APP_DOWN`] current until it is dropped. `probes` must not share its
 /// connections with calls.
 pub(super) async fn report_problems(inner: &AppChannelInner, probes: &AppTransport) {
     let app_id = inner.app_id.to_str().unwrap_or_default();
@@ -49,14 +49,14 @@ pub(super) async fn report_problems(inner: &AppChannelInner, probes: &AppTranspo
             let summary = format!("app {app_id} has its port open, but responds to no request");
             let advice = "if no long handler blocks its server, restart it. With \
                           --enable-app-health-check, other instances take its calls";
-            problem = Some(Problem::new(ProblemKind::AppDown, summary, advice));
+            problem = Some(Problem::new(kinds::APP_DOWN, summary, advice));
         }
 
         let is_draining = inner.draining.load(Ordering::Acquire);
         inner
             .tasks
             .problems()
-            .set(ProblemKind::AppDown, problem.filter(|_| !is_draining));
+            .set(kinds::APP_DOWN, problem.filter(|_| !is_draining));
         tokio::select! {
             biased;
             Ok(()) = views.changed() => {}

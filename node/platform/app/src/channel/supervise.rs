@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem, kinds};
 use callboard_base::tasks::Tasks;
 use callboard_config::AppConfig;
 use callboard_dapr::actor_config::{self, HostedTypes};
@@ -251,7 +251,7 @@ impl AppSupervisor<'_> {
             Ok(types) if types.types.is_empty() && !types.warnings.is_empty() => {}
             Ok(types) => {
                 self.config_refreshed_at = self.config_requested_at;
-                self.problems.clear(ProblemKind::ActorConfigRefused, "");
+                self.problems.clear(kinds::ACTOR_CONFIG_REFUSED, "");
                 self.inner.observe(AppEvent::ConfigRefreshed(types));
             }
             Err(error) => self.report_invalid_config(&error),
@@ -280,7 +280,7 @@ impl AppSupervisor<'_> {
     }
 
     async fn read_config(&mut self) {
-        self.problems.clear(ProblemKind::ActorConfigRefused, "");
+        self.problems.clear(kinds::ACTOR_CONFIG_REFUSED, "");
         match tokio::time::timeout(CONFIG_TIMEOUT, self.fetch_config()).await {
             Ok(Ok((status, body))) => {
                 self.config_failures = 0;
@@ -315,7 +315,7 @@ impl AppSupervisor<'_> {
 
     fn report_invalid_config(&self, error: &actor_config::Error) {
         self.problems.raise(Problem::new(
-            ProblemKind::ActorConfigRefused,
+            kinds::ACTOR_CONFIG_REFUSED,
             format!("the actor types in the app's /dapr/config are refused ({error})"),
             "correct the app's answer, and restart the app",
         ));

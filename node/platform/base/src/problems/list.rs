@@ -199,8 +199,9 @@ fn truncate(text: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::problems::kinds;
 
-    const KIND: ProblemKind = ProblemKind::EventsDropped;
+    const KIND: ProblemKind = kinds::APP_LIMIT_REACHED;
 
     fn about(subject: &str) -> Problem {
         Problem::new(KIND, "what", "advice").with_subject(subject)
@@ -278,9 +279,8 @@ mod tests {
             problems.record(about(&number.to_string()), 1);
         }
         let long = "€".repeat(MAX_TEXT_BYTES);
-        problems.raise(
-            Problem::new(ProblemKind::DiskFull, long.as_str(), "").with_subject(long.as_str()),
-        );
+        problems
+            .raise(Problem::new(kinds::DISK_FULL, long.as_str(), "").with_subject(long.as_str()));
         assert_eq!(problems.list().len(), MAX_SUBJECTS + 1);
         assert!(
             problems
@@ -288,7 +288,7 @@ mod tests {
                 .iter()
                 .all(|problem| problem.what.len() <= MAX_TEXT_BYTES)
         );
-        problems.clear(ProblemKind::DiskFull, &long);
+        problems.clear(kinds::DISK_FULL, &long);
         assert_eq!(problems.list().len(), MAX_SUBJECTS);
     }
 }

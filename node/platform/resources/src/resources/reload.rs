@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem, kinds};
 use callboard_base::tasks::Tasks;
 use callboard_config::secrets::SecretsConfig;
 use callboard_os::own_files::OwnFiles;
@@ -227,7 +227,7 @@ impl ResourceSource {
         if !self.means_built_in_broker {
             let names = broker_checks::unconfirmed_remote(&resources.pubsubs);
             problems.set(
-                ProblemKind::BrokerNotReached,
+                kinds::BROKER_NOT_REACHED,
                 names.into_iter().map(broker_checks::remote_problem),
             );
         }
@@ -367,7 +367,7 @@ impl ResourceSource {
                 );
                 let message = "the changed resource files cannot be used, so the former resources \
                             stay in use";
-                unused.push(Problem::new(ProblemKind::ResourceInvalid, message, SEE_LOG));
+                unused.push(Problem::new(kinds::RESOURCE_INVALID, message, SEE_LOG));
                 return report(problems, &current, unused);
             }
         };
@@ -493,13 +493,13 @@ fn report(problems: &NodeProblems, resources: &Resources, unused: Vec<Problem>) 
     let faulty = paths
         .into_iter()
         .map(|path| file_problem(path, "has an error, so not all of it has its effect"));
-    problems.set(ProblemKind::ResourceInvalid, faulty.chain(unused));
+    problems.set(kinds::RESOURCE_INVALID, faulty.chain(unused));
 }
 
 fn file_problem(path: &Path, state: &str) -> Problem {
     let path = path.display().to_string();
     Problem::new(
-        ProblemKind::ResourceInvalid,
+        kinds::RESOURCE_INVALID,
         format!("the resource file {path} {state}"),
         SEE_LOG,
     )

@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use callboard_actors_core::handlers::WriteOrigin;
 use callboard_actors_core::output_gate::{CommitNumber, GateLimits, OutputGate};
 use callboard_base::held::HeldMemory;
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem};
 use callboard_machine::limits::{MAX_COMMAND_BYTES, MAX_OPS};
 use callboard_machine::partition::idempotency::KeyOp;
 use callboard_machine::partition::topic::TopicOp;
@@ -24,6 +24,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::held_intent::HeldIntent;
+use crate::problems::WRITES_DISCARDED;
 use crate::protocol::handover::{HandedGate, HandedWrite};
 
 /// The number of gated types that are tracked by name. If there are more, every lookup takes the
@@ -301,5 +302,5 @@ pub(super) fn writes_discarded(actor: &ActorKey) -> Problem {
     );
     let advice =
         "let other clients call a method of the actor, and let its turns pass their traceparent on";
-    Problem::new(ProblemKind::WritesDiscarded, summary, advice).with_subject(&*actor.actor_type)
+    Problem::new(WRITES_DISCARDED, summary, advice).with_subject(&*actor.actor_type)
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem};
 use callboard_dapr::reminder::job;
 use callboard_machine::limits::MAX_DROP_DATA_BYTES;
 use callboard_machine::partition::topic::TopicRow;
@@ -27,6 +27,7 @@ use super::gates::writes_discarded;
 use super::held_intent::HeldIntent;
 use super::reads::OwnerReads;
 use super::writes::{OwnerWrites, StateWrite};
+use crate::problems::REMINDERS_DROPPED;
 use crate::protocol::owner_error::Error;
 
 /// The maximum number of intents that wait for their check. Further ones are left to the next
@@ -313,7 +314,7 @@ pub(super) fn reminders_dropped(actor: &ActorKey) -> Problem {
             "see why with `callboard reminders`",
         ),
     };
-    Problem::new(ProblemKind::RemindersDropped, summary, advice).with_subject(&*actor.actor_type)
+    Problem::new(REMINDERS_DROPPED, summary, advice).with_subject(&*actor.actor_type)
 }
 
 #[cfg(test)]

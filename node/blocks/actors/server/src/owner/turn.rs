@@ -19,7 +19,7 @@ use callboard_app::Error as AppError;
 use callboard_app::call::AppCall;
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::Problem;
 use callboard_base::shares::{FairPermit, FairShares};
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_dapr::actor_config::ActorTypeConfig;
@@ -44,6 +44,7 @@ use super::turn_keys;
 use super::turn_record::TurnRecord;
 use super::writes::{LEASE_CONFIRM_TIMEOUT, OwnerWrites, StateWrite};
 use crate::host::{OngoingTurns, TurnDispatch};
+use crate::problems::TURNS_CUT;
 use crate::protocol::ActorTurn;
 use crate::protocol::handover::TurnOutcome;
 use crate::protocol::host_error::Error as HostError;
@@ -367,7 +368,7 @@ impl TurnRunner {
             let advice = "let apps and nodes that stop wait longer, and check \
                           drainOngoingCallTimeout and drainRebalancedActors";
             self.tasks.problems().record(
-                Problem::new(ProblemKind::TurnsCut, summary, advice).with_subject(actor_type),
+                Problem::new(TURNS_CUT, summary, advice).with_subject(actor_type),
                 1,
             );
         }

@@ -2,7 +2,7 @@
 //!
 //! The log checks both, too. But there a refusal fails all turns that share the commit.
 
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem};
 use callboard_machine::partition::topic::{
     BacklogLimit, BacklogOverflow, EventRecord, EventStamp, ShardProgress, TopicOp, TopicRejection,
 };
@@ -11,6 +11,7 @@ use callboard_types::{ActorKey, ShardKey};
 
 use super::gates::{ActivationGate, HeldRow};
 use super::reads::OwnerReads;
+use crate::problems::EVENTS_REPEATED;
 use crate::protocol::EventMark;
 use crate::protocol::owner_error::Error;
 
@@ -104,7 +105,7 @@ fn repeated_events_problem(actor: &ActorKey, ShardKey { topic, .. }: &ShardKey) 
     );
     let advice = "if both call the same method, check the state of the actors, and keep one \
                   consumerID and one actorId";
-    Problem::new(ProblemKind::EventsRepeated, summary, advice)
+    Problem::new(EVENTS_REPEATED, summary, advice)
         .with_subject(format!("{}/{topic}/{kind}", topic.namespace))
 }
 

@@ -2,7 +2,6 @@
 
 use callboard_actors_core::handlers::WriteOrigin;
 use callboard_base::clock;
-use callboard_base::problems::ProblemKind;
 use callboard_machine::partition::topic::{
     BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection,
 };
@@ -11,6 +10,7 @@ use callboard_types::{ShardKey, TopicKey};
 
 use super::Error;
 use super::stage_test::{Call, PendingAppRequest, Stage, cat, upsert, with_timeout};
+use crate::problems::EVENTS_REPEATED;
 use crate::protocol::{ActorRequest, EventMark, WriteAuthor};
 
 fn shard(topic: &str) -> ShardKey {
@@ -240,9 +240,7 @@ async fn an_event_that_comes_again_under_another_group_or_expression_is_a_proble
         }
         let problems = stage.context.tasks.problems().list();
         assert_eq!(
-            problems
-                .iter()
-                .any(|one| one.kind == ProblemKind::EventsRepeated),
+            problems.iter().any(|one| one.kind == EVENTS_REPEATED),
             is_listed,
             "{name:?}"
         );

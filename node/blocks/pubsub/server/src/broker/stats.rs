@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use callboard_admin::topics::{ConsumerGroupLine, TopicLine, TopicList};
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::Problem;
 use callboard_machine::partition::topic::{GroupRecord, ShardProgress};
 use callboard_pubsub_core::shard::directory::SubscriberDirectory;
 use callboard_raft::PartitionReader;
 use callboard_types::{ShardKey, Timestamp, TopicKey};
 use callboard_util::human::rfc3339;
+
+use crate::problems::GROUP_ABSENT;
 
 /// A group without a subscriber is a problem when an event has waited this long.
 const ABSENT_AFTER_SECS: i64 = 3_600;
@@ -182,7 +184,7 @@ pub(super) fn absent_groups(
             let subject = format!("{namespace}/{pubsub}/{topic}/{group}");
             problems.insert(
                 subject.clone(),
-                Problem::new(ProblemKind::GroupAbsent, description, advice).with_subject(subject),
+                Problem::new(GROUP_ABSENT, description, advice).with_subject(subject),
             );
         }
     }

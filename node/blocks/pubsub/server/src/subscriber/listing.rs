@@ -16,7 +16,7 @@ use callboard_app::callback_routes::delivery_routes;
 use callboard_app::topics::ListedSubscriptions;
 use callboard_app::{AppChannel, AppView};
 use callboard_base::clock;
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::Problem;
 use callboard_base::tasks::Tasks;
 use callboard_dapr::pubsub::subscription::{
     BulkWindow, RefusedSubscription, SubscriptionKind, SubscriptionSpec, TopicSubscription,
@@ -27,6 +27,8 @@ use callboard_types::Backoff;
 use callboard_util::work::{OverBudget, REQUEST_STEPS, WorkBudget};
 use prost::Message;
 use tokio::sync::watch;
+
+use crate::problems::SUBSCRIPTIONS_UNKNOWN;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// With more routes, only those of the first list and of the last one stay closed.
@@ -170,9 +172,7 @@ async fn fetch_first_list(
     };
 
     routes.settle(process);
-    tasks
-        .problems()
-        .clear(ProblemKind::SubscriptionsUnknown, "");
+    tasks.problems().clear(SUBSCRIPTIONS_UNKNOWN, "");
     on_list(list);
 }
 
@@ -320,7 +320,7 @@ async fn compile<T: Send + 'static>(
 
 fn failing_app_problem() -> Problem {
     Problem::new(
-        ProblemKind::SubscriptionsUnknown,
+        SUBSCRIPTIONS_UNKNOWN,
         "the app keeps failing to name its subscriptions, so only the routes last known are \
          closed to the ingress",
         "let it answer GET /dapr/subscribe with a list or with 404; if it has no subscriptions \

@@ -2,13 +2,14 @@
 
 use std::sync::{Arc, Weak};
 
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::Problem;
 use callboard_dapr::pubsub::subscription::{TopicSubscription, effective_subscriptions};
 use callboard_resources::Resources;
 
 use super::handler::TopicHandler;
 use super::local::LocalQueue;
 use super::streams::TopicStream;
+use crate::problems::SUBSCRIPTION_REFUSED;
 
 /// The maximum number of subscriptions from files and the app's list that a node serves. The same
 /// limit applies to streams.
@@ -100,6 +101,6 @@ pub(super) fn refusal(pubsub: &str, topic: &str, advice: &str) -> Problem {
     let description = format!(
         "the subscription to the topic {topic:?} of {pubsub:?} is refused, and gets no events"
     );
-    Problem::new(ProblemKind::SubscriptionRefused, description, advice)
+    Problem::new(SUBSCRIPTION_REFUSED, description, advice)
         .with_subject(format!("{pubsub}/{topic}"))
 }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_base::clock;
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::Problem;
 use callboard_http::error::ApiError;
 use callboard_http::grpc;
 use callboard_machine::partition::{ActorOp, CommandRejection, check_ops};
@@ -29,6 +29,7 @@ use callboard_types::bucket::{BY_KEY_MARK, BY_KEY_VALUE, PartitionBy};
 
 use super::errors::StoreOperation;
 use crate::bucket::bucket_key_unchecked;
+use crate::problems::STORE_REFUSED;
 use crate::state::context::StateApi;
 use crate::state::layouts::{CachedLayout, StoredLayout};
 
@@ -199,8 +200,7 @@ fn report_mismatch(
     );
     let advice = "change the Component back, or use a store with another name. See `callboard \
                   help state-stores`";
-    let problem =
-        Problem::new(ProblemKind::StoreRefused, description, advice).with_subject(&store.name);
+    let problem = Problem::new(STORE_REFUSED, description, advice).with_subject(&store.name);
 
     let error = operation
         .error(store, &problem)

@@ -20,6 +20,9 @@ use tokio::sync::Notify;
 use super::corruption::{self, MarkedInstances};
 use super::scan::PartitionScanner;
 use crate::owner::InstanceMemory;
+use crate::problems::{
+    WORKFLOW_DAMAGED, WORKFLOWS_STALLED, WORKFLOWS_WITHOUT_MEMORY, WORKFLOWS_WITHOUT_WORKER,
+};
 use crate::workers::Workers;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -28,10 +31,10 @@ const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 
 /// The kinds of problems that this module reports.
 const KINDS: [ProblemKind; 4] = [
-    ProblemKind::WorkflowDamaged,
-    ProblemKind::WorkflowsStalled,
-    ProblemKind::WorkflowsWithoutMemory,
-    ProblemKind::WorkflowsWithoutWorker,
+    WORKFLOW_DAMAGED,
+    WORKFLOWS_STALLED,
+    WORKFLOWS_WITHOUT_MEMORY,
+    WORKFLOWS_WITHOUT_WORKER,
 ];
 
 /// The problems of all partitions that this node owns.
@@ -138,7 +141,7 @@ impl WorkflowProblems {
         let advice = "start the app with its workflow runtime, or terminate or purge them; \
                       `callboard workflows` lists them";
         Some(
-            Problem::new(ProblemKind::WorkflowsWithoutWorker, description, advice)
+            Problem::new(WORKFLOWS_WITHOUT_WORKER, description, advice)
                 .with_subject(format!("{namespace}/{app}"))
                 .since(since),
         )
@@ -178,7 +181,7 @@ fn corruption_problem(
     let advice =
         format!("restore it as `callboard help workflows` shows, or delete it with `{purge}`");
 
-    Problem::new(ProblemKind::WorkflowDamaged, description, advice)
+    Problem::new(WORKFLOW_DAMAGED, description, advice)
         .with_subject(format!("{namespace}/{app}/{id}"))
         .since(Timestamp::from_micros(mark.found_at))
 }
@@ -188,8 +191,7 @@ fn stall_problem(WorkflowApp { namespace, app }: &WorkflowApp) -> Problem {
         format!("workflows of the app {app} in the namespace {namespace} are stalled");
     let advice = "`callboard workflows list --filter-status STALLED` lists them, and `callboard \
                   workflows show` says why";
-    Problem::new(ProblemKind::WorkflowsStalled, description, advice)
-        .with_subject(format!("{namespace}/{app}"))
+    Problem::new(WORKFLOWS_STALLED, description, advice).with_subject(format!("{namespace}/{app}"))
 }
 
 fn memory_problem(WorkflowApp { namespace, app }: &WorkflowApp) -> Problem {
@@ -199,6 +201,6 @@ fn memory_problem(WorkflowApp { namespace, app }: &WorkflowApp) -> Problem {
     );
     let advice = "add workers or raise the app's concurrency limits: a workflow that waits for a \
                   limit keeps its memory";
-    Problem::new(ProblemKind::WorkflowsWithoutMemory, description, advice)
+    Problem::new(WORKFLOWS_WITHOUT_MEMORY, description, advice)
         .with_subject(format!("{namespace}/{app}"))
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::Problem;
 use callboard_base::tasks::Tasks;
 use callboard_config::Config;
 use callboard_network::node_client::NodeClient;
@@ -10,6 +10,8 @@ use callboard_network::queries::NodeQueryClient;
 use callboard_resources::LiveResources;
 use callboard_types::NodeId;
 use tokio::sync::SetOnce;
+
+use crate::problems::WORKER_FAILING;
 
 /// Handles to the node that the workers connect to. Clones share them.
 #[derive(Clone)]
@@ -38,7 +40,7 @@ impl WorkersContext {
     pub(super) fn report(&self, description: &str, advice: &str) {
         let app = &self.config.app_id;
         let problem = Problem::new(
-            ProblemKind::WorkerFailing,
+            WORKER_FAILING,
             format!("a worker of `{app}` {description}"),
             advice,
         );

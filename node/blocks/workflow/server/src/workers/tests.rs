@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_base::problems::ProblemKind;
 use callboard_base::tasks::Tasks;
 use callboard_config::Config;
 use callboard_network::node_client::{LinkError, NodeClient};
@@ -23,6 +22,7 @@ use tokio::time::timeout;
 
 use super::claims::ActivityPresence;
 use super::*;
+use crate::problems::WORKER_FAILING;
 
 struct WithoutLinks;
 
@@ -131,7 +131,7 @@ fn fails_after(workers: &Workers, seconds: u64) -> bool {
         .problems()
         .list()
         .iter()
-        .any(|problem| problem.kind == ProblemKind::WorkerFailing)
+        .any(|problem| problem.kind == WORKER_FAILING)
 }
 
 #[tokio::test(start_paused = true)]

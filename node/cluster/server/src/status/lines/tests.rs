@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::{Problem, ProblemKind, kinds};
 use callboard_cluster_core::view::{ClusterView, ViewRole as SeenRole};
 use callboard_machine::meta::{ClusterSettings, MetaState, ReplicaPlacement};
 use callboard_network::peer::LinkRoute;
@@ -261,7 +261,7 @@ fn the_halves_of_a_split_lack_an_owner_but_that_is_a_problem_only_if_a_node_fail
         [GroupId::Partition(PartitionId(1))]
     );
     assert_eq!(texts(&survey), Vec::<String>::new());
-    let problem = Problem::new(ProblemKind::SplitStalled, "no progress", "wait");
+    let problem = Problem::new(kinds::SPLIT_STALLED, "no progress", "wait");
     survey
         .reports
         .values_mut()
@@ -270,7 +270,7 @@ fn the_halves_of_a_split_lack_an_owner_but_that_is_a_problem_only_if_a_node_fail
         .iter()
         .map(|listed| listed.problem.kind)
         .collect();
-    assert_eq!(kinds, [ProblemKind::NoOwner, ProblemKind::SplitStalled]);
+    assert_eq!(kinds, [kinds::NO_OWNER, kinds::SPLIT_STALLED]);
     survey
         .reports
         .values_mut()
@@ -1208,13 +1208,13 @@ fn a_change_of_the_copies_is_complete_when_all_rows_are_settled_with_as_many_as_
 
 #[test]
 fn reported_problems_are_sorted_merged_and_bounded() {
+    let per_node = ProblemKind::warning("events-dropped", 2);
+    let cluster_wide = ProblemKind::critical("backup-failing", 1).cluster_wide();
     let mut survey = three();
     for node in 1..=3 {
-        let dropped = |topic: u32| {
-            Problem::new(ProblemKind::EventsDropped, "gone", "act").with_subject(topic.to_string())
-        };
-        let backup = Problem::new(ProblemKind::BackupFailing, "fails", "act")
-            .since(Timestamp(10 - node as i64));
+        let dropped =
+            |topic: u32| Problem::new(per_node, "gone", "act").with_subject(topic.to_string());
+        let backup = Problem::new(cluster_wide, "fails", "act").since(Timestamp(10 - node as i64));
         report(&mut survey, node).problems = (0..10).map(dropped).chain([backup]).collect();
     }
     let texts = texts(&survey);
@@ -1224,20 +1224,6 @@ fn reported_problems_are_sorted_merged_and_bounded() {
         ["further problems of the kind events-dropped: 10: solve the listed ones first"]
     );
     assert_eq!(find_problems(&survey)[0].problem.since, Some(Timestamp(7)));
-}
-
-#[test]
-fn the_page_explains_every_kind_of_problem() {
-    let page = include_str!("../../../../../../deploy/docs/problems.md");
-    for kind in ProblemKind::ALL {
-        let row = page
-            .lines()
-            .find(|line| line.starts_with(&format!("| `{}` ", kind.name())));
-        assert!(
-            row.is_some_and(|row| row.contains(kind.severity())),
-            "{kind:?}"
-        );
-    }
 }
 
 #[test]

@@ -1,0 +1,26 @@
+//! The kinds of problems of actors. Each has a row in `deploy/docs/problems.md`.
+
+callboard_base::problem_kinds! {
+    /// Calls of actors wait for each other.
+    DEADLOCK = critical("deadlock", 90).cluster_wide();
+    /// Reminders, jobs or events are due, and no app can take them.
+    NO_HOST = warning("no-host", 150).cluster_wide();
+    /// A turn has run for so long that calls of its actor fail.
+    TURN_STUCK = warning("turn-stuck", 160);
+    /// Actors get the same events under two subscriptions.
+    EVENTS_REPEATED = warning("events-repeated", 420);
+    /// Reminders, jobs or their firings were given up.
+    REMINDERS_DROPPED = warning("reminders-dropped", 460);
+    /// Acknowledged writes were discarded with a turn that failed.
+    WRITES_DISCARDED = warning("writes-discarded", 510);
+    /// Writes were accepted that may come from a handler that the app had given up.
+    WRITES_IN_DOUBT = warning("writes-in-doubt", 520);
+    /// A planned change has cut turns off, so their callers do not know the outcome.
+    TURNS_CUT = warning("turns-cut", 530);
+    /// Actors are kept away from an app process that may still run their handlers.
+    ACTORS_QUARANTINED = warning("actors-quarantined", 540);
+    /// The hosts of an actor type disagree on `--commit-at-turn-end`.
+    COMMIT_MODES_DIFFER = warning("commit-modes-differ", 550);
+    /// Calls of actors seem to wait for each other.
+    DEADLOCK_SUSPECTED = warning("deadlock-suspected", 560).cluster_wide();
+}
