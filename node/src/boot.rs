@@ -312,7 +312,7 @@ async fn wait_for_shutdown(node: &NodeContext) -> u8 {
     }
 
     // As in Dapr, a blocked shutdown lets the app publish, but gives it no more events.
-    node.blocks.subscriber.drain();
+    node.blocks.pubsub.subscriber.drain();
 
     // After `leave`, this node's app may run no more turns for other nodes. Until it stops, their
     // calls would wait.

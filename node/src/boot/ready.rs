@@ -60,7 +60,7 @@ pub async fn announce_when_ready(
     }
 
     // An event that is published from here on reaches the subscriptions of this app.
-    node.blocks.subscriber.wait_until_started().await;
+    node.blocks.pubsub.subscriber.wait_until_started().await;
     let became_ready = node.phase.send_if_modified(|phase| {
         let starting = *phase < NodePhase::Ready;
         if starting {

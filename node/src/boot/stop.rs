@@ -183,18 +183,19 @@ pub async fn drain(
 
     node.phase.send_replace(NodePhase::Draining);
     node.app().drain();
-    node.blocks.subscriber.drain();
+    node.blocks.pubsub.subscriber.drain();
 
     let turn_deadline = actors::turn_deadline(grace);
-    let offers = node.blocks.subscriber.offers().borrow().clone();
+    let offers = node.blocks.pubsub.subscriber.offers().borrow().clone();
     // If all nodes stop together, the majority may be gone when this one ends. So the backup gets a
     // cut here, too.
     tokio::join!(
-        node.blocks.broker.end_ephemeral_groups(&offers.all),
+        node.blocks.pubsub.broker.end_ephemeral_groups(&offers.all),
         node.cluster.hand_over(grace / 2, turn_deadline),
         flush_backup(node, BACKUP_FLUSH_TIMEOUT.min(grace / 5)),
         // Before the actors end, because the handler of an event may call them.
         node.blocks
+            .pubsub
             .subscriber
             .finish(turn_deadline.saturating_since(clock::monotonic())),
         node.blocks
@@ -263,7 +264,7 @@ pub async fn drain(
 }
 
 async fn flush_backup(node: &NodeContext, limit: Duration) {
-    if let Some(backup) = &node.blocks.backup {
+    if let Some(backup) = &node.blocks.backup.continuous {
         backup.flush(limit).await;
     }
 }

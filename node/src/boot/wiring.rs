@@ -9,16 +9,16 @@ mod problems;
 mod type_claims;
 
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use adapters::ActorOwners;
+use adapters::{ActorOwners, RegistryGroupOwners};
 use anyhow::Context;
-use callboard_actors::PartitionOwners;
 use callboard_actors::host::LeftoverActors;
 use callboard_actors::owner::StoreHandover;
+use callboard_actors::{ActorSetup, PartitionOwners, StartingActors};
 use callboard_api::{BuildingBlocks, NodeContext, app_inventory, statistics};
 use callboard_app::caller::INGRESS_APP;
-use callboard_backup::continuous_backup;
+use callboard_backup::StartingBackup;
 use callboard_base::tasks::TaskKind;
 use callboard_cluster::join::JoinMode;
 use callboard_cluster::joined_node::JoinedNode;
@@ -30,15 +30,10 @@ use callboard_invoke::headers::CallerMachine;
 use callboard_invoke::remote::{AppService, RemoteApps};
 use callboard_invoke::services::ServiceDirectory;
 use callboard_network::peer::PeerHandlers;
-use callboard_pubsub_server::alias_resolver::{AliasCache, AliasResolver};
-use callboard_pubsub_server::broker::Broker;
-use callboard_pubsub_server::subscriber::Subscriber;
-use callboard_pubsub_server::subscriber_sync::{self, PublishedOffers};
+use callboard_pubsub_server::StartingPubsub;
 use callboard_registry_server::{ServiceRegistry, restore_watch};
 use callboard_stores::configuration::inventory as configuration_stores;
-use callboard_workflow_core::keys::WorkflowApp;
-use callboard_workflow_server::InstanceTelemetry;
-use callboard_workflow_server::workers::Workers;
+use callboard_workflow_server::StartingWorkflows;
 
 /// A node that serves the other nodes, until its tasks are stopped.
 pub struct WiredNode {
@@ -57,7 +52,7 @@ pub async fn start(
     handover: StoreHandover,
 ) -> anyhow::Result<WiredNode> {
     let owners = PartitionOwners::default();
-    let read_left_actors = parts::left_actors_reader(&setup.config);
+    let read_left_actors = LeftoverActors::reader(&setup.config);
     let (local, left_actors) = LocalNode::open(
         setup,
         problems::CATALOG,
@@ -80,47 +75,44 @@ fn start_parts(
     handover: StoreHandover,
 ) -> anyhow::Result<WiredNode> {
     let joined = starting.joined.clone();
-    let config = &joined.local.config;
+    let context = parts::block_context(&joined)?;
+    let config = &context.config;
     let resources = &joined.local.process.resources;
     let tasks = joined.tasks();
 
     // 1. The parts that other nodes call.
     let counts = QuotaCounts::new(joined.links.clone());
-    let backup = parts::open_backup(config)?;
+    let backup = StartingBackup::new(&context)?;
+    backup.prepare_directory().context("--backup-to")?;
     let left_actors = left_actors.context("read the list of opened actors")?;
     let app = parts::start_app(&joined);
     let disk = parts::watch_disk(&joined);
-    let host = parts::start_host(&joined, app.clone(), left_actors);
-    let context = parts::owner_context(&starting, host, handover, owners, disk.clone())?;
-    let (actors, host_service, actor_gossip) = parts::start_actors(&joined, context, owners);
+    let setup = ActorSetup {
+        app: app.clone(),
+        left_actors,
+        handover,
+        disk: disk.clone(),
+        clock: starting.clock.clone(),
+        max_clock_offset: joined.max_clock_offset(),
+        host_lease: joined.host_lease(),
+        neighbours: joined.neighbours.clone(),
+    };
+    let actors = StartingActors::new(&context, owners, setup);
     let registry = ServiceRegistry::start(
         parts::registry_context(&joined, disk.clone()),
         parts::registry_settings(&joined)?,
     );
-    let broker = Broker::start(
-        joined.node(),
-        actors.clone(),
-        joined.links.clone(),
-        tasks.clone(),
-    );
-    let started_subscriber = Arc::new(OnceLock::new());
-    let offers = PublishedOffers::new(Vec::new());
-    let alias_cache = Arc::new(AliasCache::default());
+    let pubsub = StartingPubsub::new(&context, resources.clone(), actors.handle());
+    let workflows = StartingWorkflows::new(&context, resources.clone());
     let pod_cache = Arc::new(super::readiness::pod_status::PodCache::default());
-    let workers = Workers::new(parts::workers_context(&joined));
-    let telemetry = InstanceTelemetry::new(
-        WorkflowApp::new(&*config.namespace, &*config.app_id),
-        &config.metrics,
-    );
 
     // 2. The handlers for the calls of other nodes.
     let handlers = counts.serve_peers(PeerHandlers::new());
-    let handlers = actors.serve_peers(handlers, host_service, actor_gossip.hosts.clone());
+    let handlers = actors.serve_peers(handlers);
     let handlers = registry.serve_peers(handlers);
-    let handlers = continuous_backup::serve_peers(handlers, joined.groups(), backup.clone());
-    let handlers = subscriber_sync::serve_peers(broker.serve_peers(handlers), &offers);
-    let handlers = alias_cache.serve_peers(handlers, config.namespace.clone());
-    let handlers = telemetry.serve_peers(workers.serve_peers(handlers));
+    let handlers = backup.serve_peers(handlers);
+    let handlers = pubsub.serve_peers(handlers);
+    let handlers = workflows.serve_peers(handlers);
     let handlers = configuration_stores::register_handlers(
         handlers,
         resources.clone(),
@@ -130,7 +122,7 @@ fn start_parts(
         handlers,
         config.clone(),
         resources.clone(),
-        started_subscriber.clone(),
+        pubsub.subscriber(),
     );
     let handlers = statistics::register_handlers(handlers, app.stats());
     let kubernetes = config.secrets.kubernetes.clone();
@@ -138,43 +130,24 @@ fn start_parts(
 
     // 3. The node accepts links, and gossips. From here on, other nodes rely on it.
     let member = starting.serve(handlers)?;
+    let gossip = &member.gossip;
+    let queries = &member.queries;
 
     // 4. The parts and tasks that follow the cluster.
-    pod_cache.connect(member.gossip.view());
-    let aliases = AliasResolver::start(
-        config,
-        resources.clone(),
-        broker.clone(),
-        member.queries.clone(),
-        alias_cache,
-        tasks,
-    );
-    let subscriber = Subscriber::start(
-        config,
-        app.clone(),
-        actors.clone(),
-        resources.clone(),
-        aliases,
-        tasks,
-    );
-    let workflows = parts::start_workflows(&member, actors.clone(), workers, telemetry);
-    let backup_source = parts::backup_source(&member);
+    pod_cache.connect(gossip.view());
+    let group_owners = Box::new(RegistryGroupOwners(registry.names().clone()));
     let blocks = BuildingBlocks {
-        app,
-        actors,
-        broker,
-        subscriber,
-        workflows,
+        pubsub: pubsub.start(gossip, queries, app.clone(), group_owners),
+        workflows: workflows.start(gossip, queries, actors.handle()),
+        backup: backup.start(gossip, queries),
+        actors: actors.handle(),
         registry,
-        backup,
-        backup_source,
+        app,
     };
-
-    started_subscriber.get_or_init(|| blocks.subscriber.clone());
-    parts::subscriber_sync(&member, &blocks, offers).start(tasks);
-    start_block_tasks(&member, &blocks)?;
+    start_block_tasks(&member, &blocks);
     let updates = member.start_tasks(disk, parts::problem_lister(&blocks));
-    actor_gossip.start(member.gossip.clone(), updates);
+    actors.start(gossip, queries, updates);
+
     Ok(WiredNode {
         member,
         blocks,
@@ -182,8 +155,8 @@ fn start_parts(
     })
 }
 
-/// Starts the tasks in which a building block needs the cluster, or another block.
-fn start_block_tasks(member: &ClusterMember, blocks: &BuildingBlocks) -> anyhow::Result<()> {
+/// Starts the tasks that connect parts which do not know each other.
+fn start_block_tasks(member: &ClusterMember, blocks: &BuildingBlocks) {
     let ClusterMember {
         joined, queries, ..
     } = member;
@@ -191,12 +164,9 @@ fn start_block_tasks(member: &ClusterMember, blocks: &BuildingBlocks) -> anyhow:
         app,
         actors,
         registry,
-        backup,
-        backup_source,
         ..
     } = blocks;
     let tasks = joined.tasks();
-    actors.watch_calls(queries.clone());
 
     let notices = statistics::announce_notable_traces(
         app.stats().clone(),
@@ -223,18 +193,6 @@ fn start_block_tasks(member: &ClusterMember, blocks: &BuildingBlocks) -> anyhow:
         tasks.clone(),
     );
     tasks.spawn(TaskKind::Service, "restore", restores);
-
-    if let Some(backup) = backup.clone() {
-        let task = backup.run(
-            joined.node(),
-            joined.cluster()?,
-            queries.clone(),
-            backup_source.clone(),
-            tasks.clone(),
-        );
-        tasks.spawn(TaskKind::Service, "backup", task);
-    }
-    Ok(())
 }
 
 /// Lets this node invoke the apps of other nodes and the services of the registry, and lets other

@@ -18,6 +18,7 @@ use callboard_cluster_core::view::{ClusterView, NodePresence};
 use callboard_machine::cut::{LeaderMark, cut_ends, has_all_keys};
 use callboard_machine::meta::{MetaState, StoredRole};
 use callboard_machine::partition::HoldScope;
+use callboard_network::block_context::BlockContext;
 use callboard_network::node_client::{LinkError, NodeClient};
 use callboard_network::peer::{PeerFailure, PeerHandlers, PeerRequest};
 use callboard_proto::calls as wire;
@@ -170,19 +171,12 @@ impl BackupSource for ClusterSource {
 }
 
 impl ClusterSource {
-    /// Creates a source. `generation` is the recovery generation with which this node started.
-    /// `links` must reach this node, too.
-    pub fn new(
-        links: Arc<dyn NodeClient>,
-        meta: watch::Receiver<Arc<MetaState>>,
-        view: watch::Receiver<Arc<ClusterView>>,
-        generation: u64,
-    ) -> Self {
+    pub(crate) fn new(context: &BlockContext, view: watch::Receiver<Arc<ClusterView>>) -> Self {
         Self {
-            links,
-            meta,
+            links: context.links.clone(),
+            meta: context.meta.watch(),
             view,
-            generation,
+            generation: context.recovery_generation,
             leaders: Arc::default(),
         }
     }

@@ -21,9 +21,7 @@ use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem};
 use callboard_base::tasks::Tasks;
 use callboard_config::BackupConfig;
-use callboard_network::peer::PeerHandlers;
 use callboard_network::queries::NodeQueryClient;
-use callboard_raft::Groups;
 use callboard_telemetry::metrics::computed;
 use callboard_types::{ClusterId, NodeId, Timestamp};
 use callboard_util::Instant;
@@ -32,7 +30,7 @@ use prometheus::proto::MetricType::GAUGE;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
-use crate::capture::{self, ClusterSource};
+use crate::capture::ClusterSource;
 use crate::driver::{self, DriverProgress};
 use crate::problems::{BACKUP_CHAIN_BROKEN, BACKUP_FAILING, BACKUP_GAP, BACKUP_KEYS_DIFFER};
 use crate::source::BackupSource;
@@ -142,11 +140,7 @@ impl ContinuousBackup {
     }
 
     /// Prepares the backup directory. See [`BackupStore::prepare_directory`].
-    ///
-    /// # Errors
-    ///
-    /// The directory cannot be used.
-    pub fn prepare_directory(&self) -> Result<(), crate::Error> {
+    pub(crate) fn prepare_directory(&self) -> Result<(), crate::Error> {
         self.0.store.prepare_directory()
     }
 
@@ -197,7 +191,7 @@ impl ContinuousBackup {
         problems.set(BACKUP_KEYS_DIFFER, keys_differ);
     }
 
-    fn report(&self) -> BackupReport {
+    pub(crate) fn report(&self) -> BackupReport {
         let state = self.0.state.borrow();
         BackupReport {
             to: self.0.store.url().to_string(),
@@ -213,7 +207,7 @@ impl ContinuousBackup {
     }
 
     /// Runs the driver, or follows the node that does, until the tasks stop.
-    pub async fn run(
+    pub(crate) async fn run(
         self,
         local_node: NodeId,
         cluster: ClusterId,
@@ -445,16 +439,6 @@ fn elect_driver(reports: &BTreeMap<NodeId, BackupReport>) -> Option<NodeId> {
         .iter()
         .min_by_key(|(node, report)| (!report.is_driving, report.lacks_store, **node))
         .map(|(node, _)| *node)
-}
-
-/// Registers this node's handlers for [`BackupStatusQuery`], and for reads of its replicas.
-pub fn serve_peers(
-    handlers: PeerHandlers,
-    groups: &Groups,
-    backup: Option<ContinuousBackup>,
-) -> PeerHandlers {
-    capture::serve(handlers, groups)
-        .serve_query(move |_: BackupStatusQuery| backup.as_ref().map(ContinuousBackup::report))
 }
 
 /// Collects the reports of all nodes that have `--backup-to` and respond within a second.

@@ -5,6 +5,7 @@
 //! `deploy/docs/backup-format.md` has the format.
 //!
 //! ```text
+//!   starting   assembles the block when the node starts
 //!   continuous_backup  which node runs the driver for `--backup-to`, and how old its backups are
 //!   capture    a running cluster as a source
 //!   admin      offers that source to `callboard backup`, through the cluster API
@@ -20,7 +21,7 @@
 //!   fold       base and changes -> the rows of one moment (`sort`)
 //! ```
 //!
-//! Only the first two know partitions and nodes.
+//! Only the first three know partitions and nodes.
 //!
 //! The base is read without a snapshot, as in PostgreSQL: the changes make it consistent. A
 //! revision is the log index plus an offset, which each claim, restore and import raises to the
@@ -60,6 +61,9 @@
 //! - A corrupt or forged backup gives no row; one without a key has no secrets
 //!   (`{manifest,object}.rs`; `capture/records.rs`).
 
+// The future of the backup task nests election, driver, writer and store.
+#![recursion_limit = "256"]
+
 pub mod admin;
 pub mod capture;
 mod catalog;
@@ -81,6 +85,7 @@ mod reader;
 mod record;
 mod sort;
 pub mod source;
+mod starting;
 mod store;
 mod times;
 mod transport;
@@ -95,6 +100,7 @@ pub use manifest::{BackupOrigin, BackupSummary};
 pub use names::{BackupId, InvalidBackupId};
 pub use reader::{ListedBackup, RestorePoint, VerifyReport};
 pub use record::{BackupRecord, CommandChanges, RecordChange, RecordName};
+pub use starting::{NodeBackup, StartingBackup};
 pub use store::BackupStore;
 pub use times::{rfc3339_micros, time_text};
 pub use url::BackupUrl;

@@ -12,6 +12,7 @@
 //! | [`known_cluster`] | gossip, the meta state and the links at one moment |
 //! | [`node_client`] | the small interface through which actors and the registry call other nodes |
 //! | [`queries`] | queries all nodes for what they have in memory, and gathers their responses |
+//! | [`block_context`] | the handles from which a building block assembles itself |
 //!
 //! Addresses and gossip are hints. The replicated logs decide which nodes are members, and which
 //! node owns a partition.
@@ -52,6 +53,7 @@
 //!   compressed headers for them (`peer/http2.rs`;
 //!   `node/platform/http/src/server/header_guard.rs`).
 
+pub mod block_context;
 mod declarations;
 pub mod digest_cache;
 pub mod foreign;

@@ -198,8 +198,7 @@ impl DaprApis {
         let config = &node.config;
         let BuildingBlocks {
             actors,
-            broker,
-            subscriber,
+            pubsub,
             workflows,
             ..
         } = &node.blocks;
@@ -208,8 +207,8 @@ impl DaprApis {
         let pubsub = PubsubApi::new(
             context.clone(),
             actors.clone(),
-            broker.clone(),
-            subscriber.clone(),
+            pubsub.broker.clone(),
+            pubsub.subscriber.clone(),
         );
         let state = StateApi::new(
             context.clone(),

@@ -5,8 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use callboard_actors::Actors;
 use callboard_app::AppChannel;
-use callboard_backup::capture::ClusterSource;
-use callboard_backup::continuous_backup::ContinuousBackup;
+use callboard_backup::NodeBackup;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
 use callboard_cluster::ClusterMember;
 use callboard_cluster::shared_store::SharedStore;
@@ -14,8 +13,7 @@ use callboard_config::Config;
 use callboard_handler::{HandlerContext, NodePhase};
 use callboard_ingress_server::Ingress;
 use callboard_os::listeners::BoundPorts;
-use callboard_pubsub_server::broker::Broker;
-use callboard_pubsub_server::subscriber::Subscriber;
+use callboard_pubsub_server::Pubsub;
 use callboard_registry_server::ServiceRegistry;
 use callboard_resources::LiveResources;
 use callboard_workflow_server::Workflows;
@@ -31,18 +29,14 @@ pub struct BuildingBlocks {
     pub app: AppChannel,
     /// The router of actor calls, state, reminders and timers.
     pub actors: Actors,
-    /// Publishes events, and delivers those of the partitions that this node owns.
-    pub broker: Broker,
-    /// The subscriptions of the node's app to topics.
-    pub subscriber: Subscriber,
+    /// The broker, and the subscriptions of the node's app.
+    pub pubsub: Pubsub,
     /// The instances of workflows, and the workers at this node.
     pub workflows: Workflows,
     /// This node's part of the service registry.
     pub registry: Arc<ServiceRegistry>,
-    /// The continuous backup, if the node has `--backup-to`.
-    pub backup: Option<ContinuousBackup>,
-    /// Reads the whole cluster for a backup.
-    pub backup_source: ClusterSource,
+    /// This node's part in backups.
+    pub backup: NodeBackup,
 }
 
 /// A node that is a member of its cluster. The node's own handlers and tasks share one.

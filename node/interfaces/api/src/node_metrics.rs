@@ -79,7 +79,7 @@ fn store_and_actors(node: &NodeContext, apis: &DaprApis) -> Vec<MetricFamily> {
         replica_metrics(&member.joined.groups().statuses(), owners),
         health_metrics(member),
         apis.actors.computed_metrics(owners),
-        apis.pubsub.computed_metrics(&blocks.broker),
+        apis.pubsub.computed_metrics(&blocks.pubsub.broker),
         blocks.workflows.computed_metrics(),
     ]
     .concat()
@@ -150,7 +150,7 @@ fn node_gauges(node: &NodeContext) -> Vec<MetricFamily> {
 
 /// Returns the age of the last backup. A node without `--backup-to` has no sample.
 fn backup_metrics(node: &NodeContext) -> Vec<MetricFamily> {
-    let backup = node.blocks.backup.as_ref();
+    let backup = node.blocks.backup.continuous.as_ref();
     backup.map_or_else(Vec::new, ContinuousBackup::computed_metrics)
 }
 

@@ -9,7 +9,7 @@ use callboard_actors::{Actors, PartitionOwners};
 use callboard_cluster::owners::LocalOwners;
 use callboard_cluster_core::placement::DrainCause;
 use callboard_network::node_client::NodeClient;
-use callboard_pubsub_server::group_claims::GroupOwners;
+use callboard_pubsub_server::GroupOwners;
 use callboard_raft::{ApplyObserver, ChangeError};
 use callboard_registry_core::names::{ClaimPreview, NameClaim, OwnedKind, OwnedPeriod};
 use callboard_registry_server::NameKeeper;

@@ -31,8 +31,8 @@ pub(crate) mod handlers;
 mod instances;
 mod left_actors;
 mod removal;
-pub mod service;
-pub mod sessions;
+pub(crate) mod service;
+pub(crate) mod sessions;
 mod timers;
 pub(crate) mod write_lock;
 

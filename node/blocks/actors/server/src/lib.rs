@@ -12,6 +12,7 @@
 //! messages. A module uses only modules below it:
 //!
 //! ```text
+//!   starting           assembles the runtime when the node starts
 //!   admin/             the handlers of the cluster API for actors, reminders and jobs
 //!   jobs_api/          Dapr's jobs API
 //!   api/               Dapr's actors API: routes, handlers and errors                  <- an actor call starts here
@@ -192,13 +193,13 @@ pub mod protocol;
 mod router;
 mod runtime;
 mod shared_types;
+mod starting;
 mod stop_flags;
 pub mod store_handover;
 mod timers;
 mod type_registrar;
 mod unhosted;
 
-pub use actor_gossip::ActorGossip;
 pub use app_writes::WriteSource;
 pub use drain::turn_deadline;
 pub use error::Error;
@@ -210,3 +211,4 @@ pub use partition_owners::PartitionOwners;
 pub use protocol::{ActorTurn, EventMark};
 pub use router::ActorRouter;
 pub use runtime::Actors;
+pub use starting::{ActorSetup, StartingActors};

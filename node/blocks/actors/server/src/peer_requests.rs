@@ -37,7 +37,7 @@ callboard_network::declare_calls! {
 
 impl Actors {
     /// Registers the handlers for requests to owners, and for requests of owners to their hosts.
-    pub fn serve_peers(
+    pub(crate) fn serve_peers(
         &self,
         handlers: PeerHandlers,
         host: HostService,

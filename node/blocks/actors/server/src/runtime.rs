@@ -21,12 +21,12 @@ use callboard_machine::meta::MetaState;
 use callboard_machine::partition::{
     ActorOp, DroppedFiring, ReminderSpec, RestoreHold, StateValue, StoredReminder,
 };
+use callboard_network::block_context::BlockContext;
 use callboard_network::meta::MetaClient;
-use callboard_network::node_client::NodeClient;
 use callboard_network::peer::{BodyCodec, PeerHandlers, PeerRequest};
 use callboard_network::queries::NodeQueryClient;
 use callboard_os::discovery::LocalNodes;
-use callboard_raft::{ActorRow, DueCursor, Groups, StateRow};
+use callboard_raft::{ActorRow, DueCursor, StateRow};
 use callboard_telemetry::metrics::Metrics;
 use callboard_types::{ActorKey, HashRange, NodeId, Timestamp};
 use callboard_util::Instant;
@@ -87,15 +87,13 @@ struct ActorsInner {
 impl Actors {
     /// Creates the owners of this node's partitions, and starts the tasks that follow the app and
     /// fire timers.
-    pub fn start(
-        config: &Config,
+    pub(crate) fn start(
+        block: &BlockContext,
         context: OwnerContext,
-        groups: &Groups,
         owners: &PartitionOwners,
-        meta: MetaClient,
-        node_client: Arc<dyn NodeClient>,
         local: Option<LocalNodes>,
     ) -> Self {
+        let BlockContext { config, groups, .. } = block;
         let node = context.node;
         let cluster = context.cluster;
         let tasks = context.tasks.clone();
@@ -121,15 +119,15 @@ impl Actors {
             owners: owners.clone(),
             owner_cache: OwnerCache::default(),
             counters: ActorCounters::default(),
-            node_client,
+            node_client: block.links.clone(),
             catalog: context.hosts.catalog().clone(),
-            meta: meta.clone(),
+            meta: block.meta.clone(),
             limits: context.limits,
             stop: stop.clone(),
             tasks: tasks.clone(),
         });
 
-        Self::spawn_app_tasks(config, &router, &host, meta, local);
+        Self::spawn_app_tasks(config, &router, &host, block.meta.clone(), local);
         let timers = TimerRunner {
             node,
             router: router.clone(),
@@ -231,7 +229,7 @@ impl Actors {
     }
 
     /// Starts the task that logs slow calls and breaks deadlocks.
-    pub fn watch_calls(&self, queries: NodeQueryClient) {
+    pub(crate) fn watch_calls(&self, queries: NodeQueryClient) {
         let ActorRouter {
             node,
             owners,

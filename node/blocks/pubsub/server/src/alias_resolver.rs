@@ -49,7 +49,7 @@ callboard_network::declare_calls! { "pubsub-aliases": AliasNotice => (); }
 /// A node's cache of its alias table. It exists before the [`AliasResolver`], because other nodes
 /// invalidate it.
 #[derive(Default)]
-pub struct AliasCache {
+pub(crate) struct AliasCache {
     state: watch::Sender<CachedAliases>,
     /// Asks the resolver's task to read the table.
     refresh_requested: Notify,
@@ -125,7 +125,7 @@ pub struct AliasResolver {
 
 impl AliasResolver {
     /// Starts a resolver that follows the files and the table until the tasks stop.
-    pub fn start(
+    pub(crate) fn start(
         config: &Config,
         resources: Arc<LiveResources>,
         broker: Broker,

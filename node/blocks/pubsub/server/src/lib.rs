@@ -1,6 +1,7 @@
 //! Pub/sub on a node. The log of the partitions is the broker: there is no second store.
 //!
 //! ```text
+//!   starting       assembles the block when the node starts
 //!   api            the Dapr API: publishes, streaming subscriptions, and their metrics
 //!   admin          the handlers of the cluster API for topics
 //!   subscriber_sync  which nodes serve which subscriptions
@@ -76,9 +77,13 @@ pub mod alias_resolver;
 pub mod api;
 pub mod broker;
 mod dropped;
-pub mod group_claims;
-pub mod group_problems;
-pub mod lag_trends;
+mod group_claims;
+mod group_problems;
+mod lag_trends;
 pub mod problems;
+mod starting;
 pub mod subscriber;
-pub mod subscriber_sync;
+mod subscriber_sync;
+
+pub use group_claims::GroupOwners;
+pub use starting::{Pubsub, StartingPubsub};

@@ -135,7 +135,7 @@ pub struct StreamingSubscription {
 
 impl Subscriber {
     /// Starts a subscriber that follows the files and the app until the tasks stop.
-    pub fn start(
+    pub(crate) fn start(
         config: &Config,
         app: AppChannel,
         actors: Actors,

@@ -36,22 +36,6 @@ use crate::workers::{ActivityResult, Workers};
 /// The delay before a wait that has found no owner polls again.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// The parts of the node that workflows depend on.
-pub struct WorkflowParts {
-    /// Routes requests, and runs the owners.
-    pub actors: Actors,
-    /// The workers of the cluster.
-    pub workers: Workers,
-    /// Reaches the nodes of other apps.
-    pub queries: NodeQueryClient,
-    /// Has the retention of this node's app.
-    pub live: Arc<LiveResources>,
-    /// Records the instances of this node's app.
-    pub telemetry: Arc<InstanceTelemetry>,
-    /// Runs the instances that are in memory.
-    pub tasks: Tasks,
-}
-
 /// The workflows of one node. Clones share them. A change is durable when its method returns.
 ///
 /// Besides the errors that a method names, each one fails if the owner cannot be reached, or cannot
@@ -68,15 +52,13 @@ pub struct Workflows {
 
 impl Workflows {
     /// Runs the instances of all partitions that this node owns, from now on.
-    pub fn new(
-        WorkflowParts {
-            actors,
-            workers,
-            queries,
-            live,
-            telemetry,
-            tasks,
-        }: WorkflowParts,
+    pub(crate) fn new(
+        actors: Actors,
+        workers: Workers,
+        queries: NodeQueryClient,
+        live: Arc<LiveResources>,
+        telemetry: Arc<InstanceTelemetry>,
+        tasks: Tasks,
     ) -> Self {
         let memory = Arc::default();
         let suspects = Arc::default();

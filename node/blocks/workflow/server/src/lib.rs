@@ -14,6 +14,7 @@
 //! The rules are in `callboard-workflow-core`. The owner is often not a node of the instance's app,
 //! so it uses none of its own settings: `access` queries a node of the app, and `telemetry` reports
 //! to one. `admin` has the handlers of the cluster API, to which no access policy applies.
+//! [`StartingWorkflows`] assembles the block when the node starts.
 //!
 //! # Terms
 //!
@@ -78,10 +79,11 @@ pub mod problems;
 mod protocol;
 mod results;
 pub mod search;
+mod starting;
 mod suspects;
 mod telemetry;
 pub mod workers;
 
 pub use error::Error;
-pub use handle::{WorkflowParts, Workflows};
-pub use telemetry::InstanceTelemetry;
+pub use handle::Workflows;
+pub use starting::StartingWorkflows;

@@ -25,7 +25,7 @@ mod offers;
 mod streams;
 
 pub use callboard_workflow_core::workers::{WorkKind, WorkerDirectory};
-pub use context::WorkersContext;
+pub(crate) use context::WorkersContext;
 pub use dispatch::{ActivityStart, DispatchError};
 pub use handle::{ActivityResult, Workers};
 pub use streams::{TooManyWorkers, WorkItems};

@@ -113,7 +113,7 @@ fn dispatch<'a>(
     let role = call.head.extensions.get::<OperatorRole>().copied();
     let headers = &call.head.headers;
     let registry = &*node.blocks.registry;
-    let source = &node.blocks.backup_source;
+    let source = &node.blocks.backup.source;
 
     match call.route {
         AdminRoute::GetStatus => call.run(node, operate::status),

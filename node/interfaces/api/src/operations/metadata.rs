@@ -427,7 +427,7 @@ pub fn with_current<T>(node: &NodeContext, render: impl FnOnce(NodeMetadata<'_>)
         active: node.blocks.actors.active_counts(),
         workers: node.blocks.workflows.workers().stream_count(),
         resources: &resources,
-        subscriptions: node.blocks.subscriber.subscriptions(),
+        subscriptions: node.blocks.pubsub.subscriber.subscriptions(),
         extended: &extended,
     };
     render(build(&sources))

@@ -2,11 +2,11 @@
 //! that still run.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use callboard_actors_core::fence::{ActivationFence, FenceLimits};
 use callboard_actors_core::handlers::{ActorDigest, AppHandler, HandlerState, TurnContext};
-use callboard_config::AppConfig;
+use callboard_config::{AppConfig, Config};
 use callboard_os::app_dir::DirectoryAge;
 use callboard_os::port_holder;
 
@@ -31,6 +31,17 @@ pub(super) struct LeftoverHandlers {
 }
 
 impl LeftoverActors {
+    /// Returns a function that calls [`Self::read`] for the app and the limits of `config`.
+    pub fn reader(
+        config: &Config,
+    ) -> impl FnOnce(PathBuf, DirectoryAge) -> io::Result<Self> + Send + use<> {
+        let app = config.app.clone();
+        let limits = FenceLimits {
+            activations: config.limits.activations,
+        };
+        move |directory, age| Self::read(&directory, age, app.as_ref(), limits)
+    }
+
     /// Reads the files in `directory`, and opens them for this process. It blocks.
     ///
     /// # Errors

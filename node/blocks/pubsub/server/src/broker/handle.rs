@@ -62,7 +62,12 @@ impl OwnerService for BrokerContext {
 impl Broker {
     /// Delivers the events of all partitions that `node` owns, from now on. `links` must reach this
     /// node, too.
-    pub fn start(node: NodeId, actors: Actors, links: Arc<dyn NodeClient>, tasks: Tasks) -> Self {
+    pub(crate) fn start(
+        node: NodeId,
+        actors: Actors,
+        links: Arc<dyn NodeClient>,
+        tasks: Tasks,
+    ) -> Self {
         let context = Arc::new(BrokerContext {
             node,
             publishes: PublishBatcher::new(actors.clone(), tasks.clone()),
@@ -81,7 +86,7 @@ impl Broker {
     }
 
     /// Adds the handler for the deliveries to this node.
-    pub fn serve_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
+    pub(crate) fn serve_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
         self.0.deliveries.serve(handlers)
     }
 

@@ -70,7 +70,7 @@ callboard_network::declare_calls! {
 
 impl Workers {
     /// Creates the handle. It discovers no workers until [`start`](Self::start) is called.
-    pub fn new(context: WorkersContext) -> Self {
+    pub(crate) fn new(context: WorkersContext) -> Self {
         let intake = WorkIntake::new(context);
         Self {
             dispatcher: WorkDispatcher::new(intake.clone()),
@@ -80,7 +80,7 @@ impl Workers {
 
     /// Adds the handlers for the work that other owners send, and for queries about this node's
     /// workers and its app's access policies.
-    pub fn serve_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
+    pub(crate) fn serve_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
         let context = &self.intake.context;
         let accept = |intake: Arc<WorkIntake>, work: AssignWork| async move {
             Ok::<_, PeerFailure>(intake.accept(&work).await)
@@ -97,7 +97,7 @@ impl Workers {
     }
 
     /// Spawns the task that tracks the cluster's workers until the node stops.
-    pub fn start(&self, gossip: GossipHandle, queries: NodeQueryClient) {
+    pub(crate) fn start(&self, gossip: GossipHandle, queries: NodeQueryClient) {
         let Self { intake, dispatcher } = self.clone();
         let _ = intake.context.queries.set(queries);
 

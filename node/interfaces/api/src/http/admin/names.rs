@@ -67,6 +67,7 @@ pub async fn free(node: &NodeContext, request: FreeName) -> Result<NameOwnership
         };
         let listed = node
             .blocks
+            .pubsub
             .broker
             .topics(filter)
             .await

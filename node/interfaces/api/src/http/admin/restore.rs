@@ -146,7 +146,12 @@ async fn end(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiE
         scope != HoldScope::Whole && mark.open.as_ref().is_some_and(|open| open.plan.is_whole());
 
     if releases_topics {
-        node.blocks.subscriber.aliases().invalidate_all().await;
+        node.blocks
+            .pubsub
+            .subscriber
+            .aliases()
+            .invalidate_all()
+            .await;
     }
     node.blocks
         .actors
@@ -158,6 +163,7 @@ async fn end(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiE
         .map_err(try_later)?;
     if releases_topics {
         node.blocks
+            .pubsub
             .subscriber
             .aliases()
             .separate_restored()
