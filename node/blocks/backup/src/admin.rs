@@ -59,7 +59,7 @@ async fn encode_response<T: Serialize + Send + 'static>(
     result: Result<T, SourceError>,
 ) -> Result<RawJson, ApiError> {
     let value = result.map_err(api_error)?;
-    let json = tokio::task::spawn_blocking(move || RawJson::from_value(&value)).await;
+    let json = callboard_base::blocking::spawn_blocking(move || RawJson::from_value(&value)).await;
     json.map_err(try_later)?.map_err(unencodable)
 }
 

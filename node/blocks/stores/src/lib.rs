@@ -35,6 +35,9 @@
 //!   imports and restores `node/interfaces/commands/src/store_layout.rs`).
 //! - A lock that has expired is not granted (`locks/operations.rs`, `may_grant`).
 
+// The future of a handler contains those of the actors. Its type is deeper than the default limit.
+#![recursion_limit = "256"]
+
 mod bucket;
 pub mod configuration;
 pub mod locks;

@@ -99,7 +99,7 @@ impl AcceptedTokens {
         let secret = (*self.operator_secret.borrow())?;
         OperatorRole::ALL
             .into_iter()
-            .find(|role| constant_time_eq(token, derive_token(role, &secret).as_bytes()))
+            .find(|role| constant_time_eq(token, derive_token(*role, &secret).as_bytes()))
     }
 }
 

@@ -62,7 +62,7 @@ impl ConsoleBackend for ConsoleGateway {
         let token_role = OperatorRole::ALL.into_iter().find(|role| {
             constant_time_eq(
                 credential.as_bytes(),
-                derive_token(role, &secret).as_bytes(),
+                derive_token(*role, &secret).as_bytes(),
             )
         });
         let role =

@@ -273,7 +273,8 @@ pub async fn handle(
         let body = response.body.clone();
         // If the thread fails, the response stays plain.
         if let Ok((body, headers)) =
-            tokio::task::spawn_blocking(move || (gzip(&mut headers, body), headers)).await
+            callboard_base::blocking::spawn_blocking(move || (gzip(&mut headers, body), headers))
+                .await
         {
             response.body = HeldResponse::hold(body, None);
             response.headers = headers;

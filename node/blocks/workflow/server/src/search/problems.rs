@@ -56,7 +56,11 @@ impl Drop for WatchedEpoch<'_> {
 }
 
 impl WorkflowProblems {
-    pub fn new(workers: Workers, memory: Arc<InstanceMemory>, node_problems: NodeProblems) -> Self {
+    pub(crate) fn new(
+        workers: Workers,
+        memory: Arc<InstanceMemory>,
+        node_problems: NodeProblems,
+    ) -> Self {
         Self {
             workers,
             memory,
