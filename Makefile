@@ -158,7 +158,8 @@ fuzz: tools ## every decoder, or one: TARGET=api_route SECONDS=60 (tests/fuzz/se
 	@cd tests; for body in $(or $(TARGET),$$(ls fuzz/seeds)); do \
 		echo "== $$body, $(SECONDS) s"; \
 		mkdir -p "fuzz/corpus/$$body" "fuzz/artifacts/$$body"; \
-		FUZZ_BODY=$$body ../$(PROGRESS) cargo fuzz run --sanitizer none body "fuzz/corpus/$$body" "fuzz/seeds/$$body" -- \
+		FUZZ_BODY=$$body ../.ci/rocksdb --all ../$(PROGRESS) \
+			cargo fuzz run --sanitizer none body "fuzz/corpus/$$body" "fuzz/seeds/$$body" -- \
 			-artifact_prefix="fuzz/artifacts/$$body/" -max_total_time=$(SECONDS) -timeout=10 \
 			-rss_limit_mb=512 -print_final_stats=1; \
 	done
