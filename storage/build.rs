@@ -22,11 +22,12 @@ fn main() {
         .map(|name| name.to_string_lossy().into_owned())
         .unwrap_or_default();
 
-    let is_ours = name.starts_with("librocksdb-sys-");
+    let is_from_ci_script = name.starts_with("librocksdb-sys-");
     let matches_version =
         version.is_some_and(|version| name.starts_with(&format!("librocksdb-sys-{version}-")));
     assert!(
-        !is_ours || (matches_version && Path::new(&directory).join("librocksdb.a").exists()),
+        !is_from_ci_script
+            || (matches_version && Path::new(&directory).join("librocksdb.a").exists()),
         "{directory} does not hold the RocksDB of this version: run .ci/rocksdb, or remove \
          .cargo/rocksdb.toml"
     );

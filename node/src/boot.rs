@@ -141,7 +141,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     let Some(WiredNode {
         member,
         blocks,
-        counts,
+        quota_counts: counts,
     }) = started
     else {
         return Ok(0);

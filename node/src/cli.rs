@@ -199,7 +199,7 @@ fn run_node_command(
     let output = match program {
         ProgramName::Callboard | ProgramName::Daprd => AppOutput::Inherited,
         ProgramName::Dapr => AppOutput::Lines(app_process::LineOutput {
-            prefix: Some(app_process::PREFIX.to_owned()),
+            prefix: Some(app_process::DAPR_OUTPUT_PREFIX.to_owned()),
             file: None,
         }),
     };

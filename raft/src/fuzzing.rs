@@ -8,7 +8,7 @@ pub use crate::convert::{
 };
 pub use crate::state::snapshot::{SnapshotChunks, export, receive};
 pub use crate::state::state_machine::{
-    LiveHeader, MetaRules, PartitionRules, RegistryRules, StateMachine,
+    LiveHeader, MetaMachine, PartitionMachine, RegistryMachine, StateMachine,
 };
 pub use crate::state::write_batch::WriteBatch;
 pub use crate::type_config::{EntryPayload, LogId, LogProposal, RaftEntry, StoredMembership, Vote};

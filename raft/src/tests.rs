@@ -145,7 +145,7 @@ pub async fn open_with(config: GroupsConfig, stores: StorePair) -> Result<Groups
 /// Starts a single node, which bootstraps its cluster if the stores are empty.
 pub async fn start(stores: StorePair, partitions: u32) -> Groups {
     let groups = open(stores).await;
-    if groups.is_empty() {
+    if groups.needs_cluster() {
         groups
             .bootstrap(settings(partitions), node_record(), NOW)
             .await

@@ -4,7 +4,7 @@
 //! A replica that acknowledges a heartbeat promises to help no candidate win during the lease, not
 //! even itself. openraft keeps that promise for the heartbeats that it sees. It does not see
 //! coalesced heartbeats, so this file keeps it for them. Each request for a vote passes
-//! [`VotePromise::admits_vote`] before openraft gets it, or before it leaves the node. So whichever
+//! [`VotePromise::try_admit_vote`] before openraft gets it, or before it leaves the node. So whichever
 //! comes first, the request or the heartbeat, the other one is refused.
 //!
 //! A restart loses the promise. The replica is then bound to its former leader instead
@@ -38,7 +38,7 @@ impl VotePromise {
 
     /// Whether the replica may take part in the election of `term`. A leader that transfers its
     /// leadership has ended its lease before, so that election needs no wait.
-    pub fn admits_vote(&mut self, term: u64, is_transfer: bool, now: Instant) -> bool {
+    pub fn try_admit_vote(&mut self, term: u64, is_transfer: bool, now: Instant) -> bool {
         let admits = is_transfer || !self.holds(now);
         if admits {
             self.max_voted_term = self.max_voted_term.max(term);
@@ -54,11 +54,11 @@ impl VotePromise {
 
     /// Whether a promise is in force at `now`.
     pub fn holds(&self, now: Instant) -> bool {
-        self.ended_within(Duration::ZERO, now)
+        self.held_within(Duration::ZERO, now)
     }
 
     /// Whether a promise is in force, or has ended less than `time` before `now`.
-    pub fn ended_within(&self, time: Duration, now: Instant) -> bool {
+    pub fn held_within(&self, time: Duration, now: Instant) -> bool {
         self.until.is_some_and(|until| now < until + time)
     }
 }
@@ -82,7 +82,7 @@ mod tests {
             assert!(promise.renew(7, LEASE, start));
             let now = start + Duration::from_millis(after);
             assert_eq!(
-                promise.admits_vote(8, is_transfer, now),
+                promise.try_admit_vote(8, is_transfer, now),
                 admits,
                 "after {after} ms"
             );
@@ -99,7 +99,7 @@ mod tests {
         let now = Instant::now();
         for (term, promises) in [(7, false), (8, true), (9, true)] {
             let mut promise = VotePromise::default();
-            assert!(promise.admits_vote(8, false, now) && promise.admits_vote(3, false, now));
+            assert!(promise.try_admit_vote(8, false, now) && promise.try_admit_vote(3, false, now));
             assert_eq!(promise.renew(term, LEASE, now), promises, "term {term}");
             assert_eq!(promise.holds(now), promises);
         }

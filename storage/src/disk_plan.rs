@@ -46,7 +46,7 @@ impl DiskPlan {
     }
 
     /// The bytes that a store needs beyond the reserve, given the size of its next compaction.
-    pub fn debt(self, next_compaction: u64) -> u64 {
+    pub fn compaction_debt(self, next_compaction: u64) -> u64 {
         next_compaction.saturating_sub(self.compaction_bytes())
     }
 
@@ -86,7 +86,7 @@ impl DiskPlan {
     }
 
     /// The bytes that one compaction writes. While writes come faster than RocksDB compacts, it is
-    /// more: see [`Self::debt`].
+    /// more: see [`Self::compaction_debt`].
     pub(crate) fn compaction_bytes(self) -> u64 {
         LEVEL_0_FILES * self.write_buffer() + self.base_level_bytes()
     }

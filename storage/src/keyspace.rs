@@ -66,11 +66,11 @@ const CLOCK: u8 = 4;
 const SNAPSHOT: u8 = 5;
 const COUNTER: u8 = 6;
 const LAST_WRITE: u8 = 7;
-const DROPPED: u8 = 8;
+const DROPPED_FIRING: u8 = 8;
 const META_ROW: u8 = 9;
 const OUTCOME: u8 = 10;
 const OUTCOME_ORDER: u8 = 11;
-const LATER_WRITE: u8 = 12;
+const LAST_WRITE_BY_GENERATION: u8 = 12;
 const RESTORE_HOLD: u8 = 13;
 const INTENT: u8 = 14;
 const LINEAGE: u8 = 15;
@@ -445,7 +445,7 @@ pub fn last_write(row_prefix: u64, generation: u64, actor: &ActorKey) -> Bytes {
             .actor(actor)
             .finish(),
         _ => under_prefix(row_prefix)
-            .u8(LATER_WRITE)
+            .u8(LAST_WRITE_BY_GENERATION)
             .u64(generation)
             .actor(actor)
             .finish(),
@@ -454,7 +454,7 @@ pub fn last_write(row_prefix: u64, generation: u64, actor: &ActorKey) -> Bytes {
 
 /// The ranges of all last writes of generation 0, and of the other generations before `generation`.
 pub fn last_writes_before(row_prefix: u64, generation: u64) -> [Range<Bytes>; 2] {
-    let later = || under_prefix(row_prefix).u8(LATER_WRITE);
+    let later = || under_prefix(row_prefix).u8(LAST_WRITE_BY_GENERATION);
     [
         under_prefix(row_prefix).u8(LAST_WRITE).range(),
         later().finish()..later().u64(generation).finish(),
@@ -462,17 +462,17 @@ pub fn last_writes_before(row_prefix: u64, generation: u64) -> [Range<Bytes>; 2]
 }
 
 /// The key of a firing that was given up by its failure policy. The oldest sorts first.
-pub fn dropped(row_prefix: u64, index: u64, position: u32) -> Bytes {
+pub fn dropped_firing(row_prefix: u64, index: u64, position: u32) -> Bytes {
     under_prefix(row_prefix)
-        .u8(DROPPED)
+        .u8(DROPPED_FIRING)
         .u64(index)
         .u32(position)
         .finish()
 }
 
 /// The key range of all firings that were given up, the oldest first.
-pub fn dropped_range(row_prefix: u64) -> Range<Bytes> {
-    under_prefix(row_prefix).u8(DROPPED).range()
+pub fn dropped_firings_range(row_prefix: u64) -> Range<Bytes> {
+    under_prefix(row_prefix).u8(DROPPED_FIRING).range()
 }
 
 /// The key of an intent: a write that the owner of this epoch holds in memory.

@@ -116,16 +116,16 @@ impl MemoryDisk {
         let crashes = self.disk.data.lock().crashes;
         // This engine has no wall clock, so only the clocks of the logs keep an expired row.
         let expiry = ExpiryFilter::new(Arc::new(AtomicI64::new(i64::MAX)));
-        let handle = Arc::new(MemoryStores {
+        let stores = Arc::new(MemoryStores {
             disk: self.disk.clone(),
-            crashes,
+            crashes_at_open: crashes,
             expiry,
         });
 
         StorePair {
-            log: handle.clone(),
-            marks: handle.clone(),
-            state: handle,
+            log: stores.clone(),
+            marks: stores.clone(),
+            state: stores,
             paired: true,
         }
     }
@@ -164,10 +164,10 @@ impl MemoryDisk {
         LogCheckpoint(self.disk.data.lock().log.clone())
     }
 
-    /// Discards all log commits after `point`. The marks and the
+    /// Discards all log commits after `checkpoint`. The marks and the
     /// flushed state stay. Call this while no process uses the disk.
-    pub fn lose_log_since(&self, point: &LogCheckpoint) {
-        self.disk.data.lock().log = point.0.clone();
+    pub fn lose_log_since(&self, checkpoint: &LogCheckpoint) {
+        self.disk.data.lock().log = checkpoint.0.clone();
     }
 
     /// Returns a second disk with the contents of this one.
@@ -246,7 +246,7 @@ impl DiskData {
 
     /// Flushes and compacts, as RocksDB does when a write buffer is full. The caller of the write
     /// does not notice it.
-    fn work_in_background(&mut self, expiry: &ExpiryFilter) {
+    fn flush_and_compact(&mut self, expiry: &ExpiryFilter) {
         if self.health.flush().is_err() {
             return;
         }
@@ -275,7 +275,9 @@ impl DiskData {
                 LogWrite::Purge { up_to, marker } => {
                     log.entries = up_to
                         .checked_add(1)
-                        .map_or_else(BTreeMap::new, |first| log.entries.split_off(&first));
+                        .map_or_else(BTreeMap::new, |first_kept| {
+                            log.entries.split_off(&first_kept)
+                        });
                     log.slots.insert(LogSlot::Purged, marker.clone());
                 }
                 LogWrite::RemoveGroup => drop(self.log.remove(group)),

@@ -112,7 +112,7 @@ impl fmt::Debug for OpenOptions {
 /// [`Error::Newer`]: a newer program has written it. [`Error::Io`]: any other failure of the disk.
 /// Stores that do not belong together are not errors: see [`StorePair::paired`].
 pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
-    let directory = Arc::new(LockedDirectory::claim(dir)?);
+    let directory = Arc::new(LockedDirectory::lock(dir)?);
     if let Some(engine) = crate::simulated::engine() {
         return engine.open(dir);
     }
@@ -157,7 +157,7 @@ pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
 /// Compares the pairing ids. If both stores are empty, writes a new id. They are also empty if
 /// their creation was interrupted.
 fn check_pairing(log: &RocksLog, state: &RocksState) -> Result<bool, Error> {
-    let log_id = log.pairing()?;
+    let log_id = log.pairing_id()?;
     let state_id = state.get(StateTable::System, &keyspace::state_pairing())?;
     if log_id.is_some() && log_id == state_id {
         return Ok(true);
@@ -171,7 +171,7 @@ fn check_pairing(log: &RocksLog, state: &RocksState) -> Result<bool, Error> {
     batch.put(StateTable::System, keyspace::state_pairing(), id.clone());
     state.write(batch)?;
     state.flush()?;
-    log.set_pairing(&id)?;
+    log.set_pairing_id(&id)?;
     Ok(true)
 }
 

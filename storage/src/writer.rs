@@ -325,14 +325,14 @@ impl LogCommitter {
         // for capacity any more.
         let _close = CloseOnDrop(self.shared.free_bytes.clone());
         let mut policy = GatherPolicy::default();
-        let mut began = Instant::now();
+        let mut commit_began = Instant::now();
 
         while let Ok(first) = self.jobs.recv() {
-            let wait = policy.period().saturating_sub(began.elapsed());
+            let wait = policy.period().saturating_sub(commit_began.elapsed());
             let (jobs, end, late_writes) = self.gather(first, wait, std::thread::sleep);
             let writes = jobs.len();
 
-            began = Instant::now();
+            commit_began = Instant::now();
             if writes > 0
                 && let Err((error, _batch)) = self.commit(self.begin_batch(jobs))
             {
@@ -344,7 +344,7 @@ impl LogCommitter {
             if end == BatchEnd::Shutdown {
                 return;
             }
-            policy.record_commit(writes, late_writes, began.elapsed());
+            policy.record_commit(writes, late_writes, commit_began.elapsed());
         }
     }
 

@@ -20,7 +20,7 @@ const CLEAR_CALLS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Serves on `APP_PORT`, with the node at `DAPR_HTTP_PORT`: the names every Dapr SDK reads.
 pub async fn serve() -> anyhow::Result<()> {
-    let port = |name: &str| {
+    let port_from_env = |name: &str| {
         anyhow::Ok(
             env::var(name)
                 .with_context(|| format!("read {name}"))?
@@ -28,11 +28,11 @@ pub async fn serve() -> anyhow::Result<()> {
         )
     };
     let node = Arc::new(SidecarClient {
-        address: ([127, 0, 0, 1], port("DAPR_HTTP_PORT")?).into(),
+        address: ([127, 0, 0, 1], port_from_env("DAPR_HTTP_PORT")?).into(),
         session: Session::default(),
     });
 
-    let app = App::listening(json!({"entities": ["cat"]}), port("APP_PORT")?).await;
+    let app = App::listening(json!({"entities": ["cat"]}), port_from_env("APP_PORT")?).await;
     app.respond_with(
         "/hello",
         200,

@@ -178,7 +178,7 @@ async fn run_caller(
     log: Arc<Mutex<MealLog>>,
 ) {
     let path = format!("/v1.0/actors/cat/cat-{cat}/method/feed");
-    let mut endpoint = cat % endpoints.len();
+    let mut endpoint_index = cat % endpoints.len();
     let session = Session::default();
     let mut first_attempt_at = None;
 
@@ -190,7 +190,7 @@ async fn run_caller(
         let sent_at = Instant::now();
         let waiting_since = *first_attempt_at.get_or_insert(sent_at);
         let response = session
-            .send(request(endpoints[endpoint], "POST", &path).json(&meal))
+            .send(request(endpoints[endpoint_index], "POST", &path).json(&meal))
             .await;
         if response.is_ok_and(|response| response.status == 200) {
             let mut log = log.lock();
@@ -204,7 +204,7 @@ async fn run_caller(
             first_attempt_at = None;
         } else {
             log.lock().failures.push(Instant::now());
-            endpoint = (endpoint + 1) % endpoints.len();
+            endpoint_index = (endpoint_index + 1) % endpoints.len();
         }
 
         tokio::time::sleep(CALL_INTERVAL).await;

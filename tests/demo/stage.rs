@@ -29,19 +29,19 @@ pub struct DemoStage {
 impl DemoStage {
     pub fn new() -> anyhow::Result<Self> {
         let home = || env::var_os("HOME").map(|home| PathBuf::from(home).join(".local/share"));
-        let data = env::var_os("XDG_DATA_HOME")
+        let data_home = env::var_os("XDG_DATA_HOME")
             .map(PathBuf::from)
             .or_else(home)
             .context("HOME is not set")?;
         let cluster = format!("demo-{}", std::process::id());
 
         // The directory where a node stores its data by default.
-        let directory = data.join("callboard").join(&cluster);
+        let directory = data_home.join("callboard").join(&cluster);
         fs::create_dir_all(&directory).with_context(|| format!("make {}", directory.display()))?;
         Ok(Self { cluster, directory })
     }
 
-    pub fn start(&self, number: u16) -> DemoNode {
+    pub fn start_node(&self, number: u16) -> DemoNode {
         let name = format!("node-{number}");
         let http = port_or_free(3500 + number);
         let app = port_or_free(8000 + number);
@@ -54,7 +54,7 @@ impl DemoStage {
         );
 
         let log = self.directory.join(format!("{name}.log"));
-        let process = Process::start(&mut command(&name, &args), &log);
+        let process = Process::start(&mut node_command(&name, &args), &log);
         DemoNode {
             name,
             args,
@@ -76,7 +76,7 @@ fn port_or_free(port: u16) -> u16 {
     }
 }
 
-fn command(name: &str, args: &str) -> Command {
+fn node_command(name: &str, args: &str) -> Command {
     let mut command = Command::new(binary::callboard());
     // The app is this program itself.
     let demo_binary = env::current_exe().expect("know the own executable");
@@ -114,7 +114,7 @@ impl DemoNode {
         format!("http://127.0.0.1:{}", self.console)
     }
 
-    pub fn id(&self) -> u32 {
+    pub fn pid(&self) -> u32 {
         self.process.id()
     }
 
@@ -142,7 +142,7 @@ impl DemoNode {
     }
 
     pub fn respawn(&mut self) {
-        self.process = Process::start(&mut command(&self.name, &self.args), &self.log);
+        self.process = Process::start(&mut node_command(&self.name, &self.args), &self.log);
     }
 
     pub fn log(&self) -> String {
@@ -159,17 +159,17 @@ impl DemoNode {
     pub async fn wait_settled(&self) {
         let is_settled = async || {
             let status = self.get_json("/cluster/v1/status").await?;
-            let owned = status["partitions"]["unowned"]
+            let are_all_owned = status["partitions"]["unowned"]
                 .as_array()
                 .is_some_and(Vec::is_empty);
             let is_still = status["moves"] == 0 && status["partitions"]["splittingTo"].is_null();
-            (owned && is_still && status["mayFail"] == 1).then_some(())
+            (are_all_owned && is_still && status["mayFail"] == 1).then_some(())
         };
         eventually(STEP_TIMEOUT, "everything is where it belongs", is_settled).await;
     }
 
     /// The number of partitions of the cluster.
-    pub async fn partitions(&self) -> u64 {
+    pub async fn partition_count(&self) -> u64 {
         let total =
             async || self.get_json("/cluster/v1/status").await?["partitions"]["total"].as_u64();
         eventually(STEP_TIMEOUT, "the node has a status", total).await

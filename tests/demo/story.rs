@@ -24,11 +24,11 @@ const OBSERVATION_TIME: Duration = Duration::from_secs(1);
 pub async fn run() -> anyhow::Result<()> {
     let stage = DemoStage::new()?;
     let mut nodes = start_cluster(&stage).await;
-    let (mut audience, home) = introduce_cats(&nodes).await;
+    let (mut audience, toms_node) = introduce_cats(&nodes).await;
 
     let victim = nodes
         .iter()
-        .position(|node| node.name == home)
+        .position(|node| node.name == toms_node)
         .context("tom lives nowhere")?;
     let witness = (victim + 1) % nodes.len();
     kill_node(&mut nodes, victim, witness, &audience).await?;
@@ -68,7 +68,7 @@ pub async fn run() -> anyhow::Result<()> {
 
 async fn start_cluster(stage: &DemoStage) -> Vec<DemoNode> {
     let begun = Instant::now();
-    let mut nodes: Vec<_> = (1..=3).map(|number| stage.start(number)).collect();
+    let mut nodes: Vec<_> = (1..=3).map(|number| stage.start_node(number)).collect();
     println!("Watch it in the console: {}", nodes[0].console_url());
     println!(
         "One node will be killed. The others show the same: {} and {}",
@@ -84,14 +84,14 @@ async fn start_cluster(stage: &DemoStage) -> Vec<DemoNode> {
         println!("   $ {}", node.command_line());
     }
 
-    let mut serving = Duration::ZERO;
+    let mut time_to_serve = Duration::ZERO;
     for node in &mut nodes {
-        serving = serving.max(node.wait_ready(begun).await);
+        time_to_serve = time_to_serve.max(node.wait_ready(begun).await);
     }
     nodes[0].wait_settled().await;
     println!(
         "   All serve after {}; after {} everything is there three times.",
-        format_seconds(serving),
+        format_seconds(time_to_serve),
         format_seconds(begun.elapsed())
     );
     nodes
@@ -103,8 +103,8 @@ async fn introduce_cats(nodes: &[DemoNode]) -> (Audience, String) {
         "2. Cats are actors: each lives in one place, has its own turns, and durable state. Any \
          node takes any call.",
     );
-    feed(&nodes[0], "fish").await;
-    let home = feed(&nodes[2], "milk").await;
+    feed_tom(&nodes[0], "fish").await;
+    let toms_node = feed_tom(&nodes[2], "milk").await;
 
     let audience = Audience::start(&nodes.iter().map(|node| node.http).collect::<Vec<_>>());
     let started = Instant::now();
@@ -117,7 +117,7 @@ async fn introduce_cats(nodes: &[DemoNode]) -> (Audience, String) {
         "   {CATS} more cats are fed from here on, through all nodes: {rate:.0} durable calls a \
          second."
     );
-    (audience, home)
+    (audience, toms_node)
 }
 
 /// Kills tom's node, `victim`, just before his reminder is due. Requests go through `witness`.
@@ -142,7 +142,7 @@ async fn kill_node(
     .await;
     let due = Instant::now() + DINNER_DELAY;
 
-    println!("   $ kill -9 {}", nodes[victim].id());
+    println!("   $ kill -9 {}", nodes[victim].pid());
     nodes[victim].kill();
     let killed = Instant::now();
     audience.wait_all_served(killed).await;
@@ -159,10 +159,10 @@ async fn kill_node(
         summary.failed
     );
 
-    let (host, late) = wait_for_dinner(nodes, due).await;
+    let (host, lateness) = wait_for_dinner(nodes, due).await;
     println!(
         "   tom had his dinner on {host}, {} after it was due.",
-        format_seconds(late)
+        format_seconds(lateness)
     );
     Ok(())
 }
@@ -172,12 +172,12 @@ async fn restart_node(nodes: &mut [DemoNode], victim: usize, witness: usize, aud
     println!("   $ {}", nodes[victim].command_line());
     let begun = Instant::now();
     nodes[victim].respawn();
-    let ready = nodes[victim].wait_ready(begun).await;
+    let time_to_serve = nodes[victim].wait_ready(begun).await;
     nodes[witness].wait_settled().await;
 
     println!(
         "   Serving after {}, and everything is there three times again after {}.",
-        format_seconds(ready),
+        format_seconds(time_to_serve),
         format_seconds(begun.elapsed())
     );
     print_call_summary(audience, begun);
@@ -186,7 +186,7 @@ async fn restart_node(nodes: &mut [DemoNode], victim: usize, witness: usize, aud
 async fn join_fourth_node(stage: &DemoStage, audience: &Audience) -> DemoNode {
     print_title("5. A fourth node joins.");
     let begun = Instant::now();
-    let mut fourth = stage.start(4);
+    let mut fourth = stage.start_node(4);
     println!("   $ {}", fourth.command_line());
     fourth.wait_ready(begun).await;
     let owned = fourth.wait_owned_partitions().await;
@@ -194,7 +194,7 @@ async fn join_fourth_node(stage: &DemoStage, audience: &Audience) -> DemoNode {
     println!(
         "   After {} it owns {owned} of the {} partitions.",
         format_seconds(begun.elapsed()),
-        fourth.partitions().await
+        fourth.partition_count().await
     );
     print_call_summary(audience, begun);
     fourth
@@ -280,7 +280,7 @@ fn leave_running(stage: &DemoStage, nodes: Vec<DemoNode>) {
     );
     println!(
         "   kill -9 {}      # {}; its line above starts it again",
-        other.id(),
+        other.pid(),
         other.name
     );
     println!(
@@ -307,7 +307,7 @@ fn print_call_summary(audience: &Audience, begun: Instant) {
 }
 
 /// Feeds tom, and returns the node where he lives.
-async fn feed(node: &DemoNode, meal: &str) -> String {
+async fn feed_tom(node: &DemoNode, meal: &str) -> String {
     let response = send_and_print(
         node,
         "POST",

@@ -33,7 +33,7 @@ use tokio_rustls::rustls::ServerConfig;
 pub use self::call::Call;
 pub use self::reply::Reply;
 pub use self::server::MAX_STREAMS;
-use self::server::{Handler, Inner, Route, ServingMode, StreamHandler, listen};
+use self::server::{Handler, Route, ServingMode, StreamHandler, TestAppState, listen};
 use crate::wait::{Gate, eventually};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -49,7 +49,7 @@ const ANY_PORT: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOS
 /// A running test app. Dropping it closes its port and all its connections.
 pub struct App {
     pub address: SocketAddr,
-    inner: Arc<Inner>,
+    inner: Arc<TestAppState>,
     accept_task: JoinHandle<()>,
 }
 
@@ -113,15 +113,15 @@ impl App {
     }
 
     async fn start(mode: ServingMode, config: Value, address: SocketAddr) -> Self {
-        let inner = Arc::new(Inner {
+        let inner = Arc::new(TestAppState {
             mode,
             config: Mutex::new(config),
             calls: Mutex::default(),
             routes: Mutex::default(),
-            connections: AtomicUsize::new(0),
-            accepted: AtomicUsize::new(0),
+            open_connections: AtomicUsize::new(0),
+            accepted_connections: AtomicUsize::new(0),
             closing: Notify::new(),
-            closed: AtomicBool::new(false),
+            is_port_closed: AtomicBool::new(false),
         });
 
         let (address, accept_task) = listen(address, inner.clone()).await;
@@ -252,19 +252,19 @@ impl App {
         let description = format!("{count} answered requests to {prefix}");
         eventually(timeout, &description, async || {
             let calls = self.calls_to(prefix);
-            (calls.iter().filter(|call| call.ended.is_some()).count() >= count).then_some(calls)
+            (calls.iter().filter(|call| call.ended_at.is_some()).count() >= count).then_some(calls)
         })
         .await
     }
 
     /// The number of open connections.
     pub fn connections(&self) -> usize {
-        self.inner.connections.load(Ordering::SeqCst)
+        self.inner.open_connections.load(Ordering::SeqCst)
     }
 
     /// The number of connections that were accepted so far, including those without a request.
     pub fn accepted(&self) -> usize {
-        self.inner.accepted.load(Ordering::SeqCst)
+        self.inner.accepted_connections.load(Ordering::SeqCst)
     }
 
     pub fn forget_calls(&self) {
@@ -275,7 +275,7 @@ impl App {
     /// shutdown. An HTTP/1.1 connection closes after its next response. HTTP/2 connections stay
     /// open.
     pub fn close_port(&self) {
-        self.inner.closed.store(true, Ordering::SeqCst);
+        self.inner.is_port_closed.store(true, Ordering::SeqCst);
         self.inner.closing.notify_one();
     }
 
@@ -291,7 +291,7 @@ impl App {
         let _ = (&mut self.accept_task).await;
 
         let are_closed =
-            async || (self.inner.connections.load(Ordering::SeqCst) == 0).then_some(());
+            async || (self.inner.open_connections.load(Ordering::SeqCst) == 0).then_some(());
         eventually(
             CLOSE_TIMEOUT,
             "the app's connections are closed",
@@ -331,7 +331,7 @@ impl App {
 
     /// Listens on the same address again, after [`App::die`].
     pub async fn start_again(&mut self) {
-        self.inner.closed.store(false, Ordering::SeqCst);
+        self.inner.is_port_closed.store(false, Ordering::SeqCst);
         (_, self.accept_task) = listen(self.address, self.inner.clone()).await;
     }
 }
@@ -349,6 +349,6 @@ pub fn unique(prefix: &str) -> String {
 }
 
 /// Returns `/actors/{kind}/{id}/`, the path prefix under which an app receives an actor's requests.
-pub fn actor_path_prefix(kind: &str, id: &str) -> String {
-    format!("/actors/{kind}/{id}/")
+pub fn actor_path_prefix(actor_type: &str, id: &str) -> String {
+    format!("/actors/{actor_type}/{id}/")
 }

@@ -269,20 +269,20 @@ impl Cluster {
     /// Waits until every node reports that each group is placed as planned and that each
     /// partition has an owner.
     pub async fn wait_settled(&self) {
-        let storage = self
+        let storage_nodes = self
             .members
             .iter()
             .filter(|member| member.is_storage)
             .count();
-        let voters = if storage < 3 { 1 } else { 3 };
+        let voters = if storage_nodes < 3 { 1 } else { 3 };
 
         for member in &self.members {
-            let mut last = Value::Null;
-            let begun = Instant::now();
-            while !is_settled(&last, storage, voters) {
+            let mut last_response = Value::Null;
+            let started_at = Instant::now();
+            while !is_settled(&last_response, storage_nodes, voters) {
                 assert!(
-                    begun.elapsed() < SETTLE_TIMEOUT,
-                    "the partitions do not come to rest: {last:#}"
+                    started_at.elapsed() < SETTLE_TIMEOUT,
+                    "the partitions do not come to rest: {last_response:#}"
                 );
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 let response = member
@@ -291,7 +291,8 @@ impl Cluster {
                     .timeout(ATTEMPT_TIMEOUT)
                     .try_send()
                     .await;
-                last = response.map_or(Value::Null, |response| response.expect(200).json());
+                last_response =
+                    response.map_or(Value::Null, |response| response.expect(200).json());
             }
         }
     }
@@ -306,9 +307,9 @@ impl Cluster {
         path: &str,
         body: Value,
     ) -> Relayed {
-        let (kind, id) = actor;
+        let (actor_type, id) = actor;
         let relay_request = relay_body(verb, path, body);
-        let path = format!("/v1.0/actors/{kind}/{id}/method/relay");
+        let path = format!("/v1.0/actors/{actor_type}/{id}/method/relay");
 
         let request = self.node(entry_node).post(&path).json(&relay_request);
         parse_relayed(&request.send().await.expect(200).json())
@@ -319,13 +320,13 @@ impl Cluster {
     pub async fn wait_all_respond(
         &self,
         entry_nodes: &[usize],
-        kind: &str,
+        actor_type: &str,
         ids: &[String],
         since: Instant,
     ) -> Duration {
         let waits = ids.iter().enumerate().map(async |(n, id)| {
             let address = self.node(entry_nodes[n % entry_nodes.len()]).http();
-            let path = format!("/v1.0/actors/{kind}/{id}/method/who");
+            let path = format!("/v1.0/actors/{actor_type}/{id}/method/who");
             let mut last_failure = String::new();
             loop {
                 match request(address, "POST", &path)
@@ -341,7 +342,7 @@ impl Cluster {
                 }
                 assert!(
                     since.elapsed() < TIMEOUT,
-                    "{kind} {id} does not answer through {address}: {last_failure}"
+                    "{actor_type} {id} does not answer through {address}: {last_failure}"
                 );
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
@@ -352,8 +353,8 @@ impl Cluster {
 
     /// Returns the requests that the apps received for actors of this type, by actor id. Each list
     /// is in order of arrival, and includes the index of the receiving app.
-    pub fn calls_by_actor(&self, kind: &str) -> BTreeMap<String, Vec<(usize, Call)>> {
-        let prefix = format!("/actors/{kind}/");
+    pub fn calls_by_actor(&self, actor_type: &str) -> BTreeMap<String, Vec<(usize, Call)>> {
+        let prefix = format!("/actors/{actor_type}/");
         let mut by_actor: BTreeMap<String, Vec<_>> = BTreeMap::new();
         for (index, member) in self.members.iter().enumerate() {
             for call in member.app.calls_to(&prefix) {
@@ -367,30 +368,29 @@ impl Cluster {
         }
 
         for calls in by_actor.values_mut() {
-            calls.sort_by_key(|(_, call)| call.begun);
+            calls.sort_by_key(|(_, call)| call.started_at);
         }
         by_actor
     }
 
     /// Describes the turns of one actor that ran at the same time, in one app or in two.
-    pub fn overlaps(&self, kind: &str) -> Vec<String> {
+    pub fn overlaps(&self, actor_type: &str) -> Vec<String> {
         let mut violations = Vec::new();
-        for (id, calls) in self.calls_by_actor(kind) {
+        for (id, calls) in self.calls_by_actor(actor_type) {
             // The app and the end time of the turn that ends last so far.
             let mut until: Option<(usize, Instant)> = None;
             for (index, call) in calls {
                 // A call without an end has lost its caller, so its turn has no effect.
-                let Some(ended) = call.ended else { continue };
-                let was_killed = self
-                    .killed
-                    .iter()
-                    .any(|(node, when)| *node == index && call.begun <= *when && ended >= *when);
+                let Some(ended) = call.ended_at else { continue };
+                let was_killed = self.killed.iter().any(|(node, when)| {
+                    *node == index && call.started_at <= *when && ended >= *when
+                });
                 if was_killed {
                     continue;
                 }
 
-                if let Some((other, until)) = until.filter(|(_, until)| call.begun < *until) {
-                    let overlap = until - call.begun;
+                if let Some((other, until)) = until.filter(|(_, until)| call.started_at < *until) {
+                    let overlap = until - call.started_at;
                     violations.push(format!(
                         "{id}: {} {} of app {index} began {overlap:?} before app {other} was done",
                         call.method, call.path
@@ -407,9 +407,9 @@ impl Cluster {
 
     /// Describes the turns that ran in one app while the actor was still active in another, which
     /// had received no `DELETE`.
-    pub fn duplicate_activations(&self, kind: &str) -> Vec<String> {
+    pub fn duplicate_activations(&self, actor_type: &str) -> Vec<String> {
         let mut violations = Vec::new();
-        for (id, calls) in self.calls_by_actor(kind) {
+        for (id, calls) in self.calls_by_actor(actor_type) {
             let mut active_host: Option<usize> = None;
             for (index, call) in calls {
                 match (call.method.as_str(), active_host) {
@@ -431,21 +431,21 @@ impl Cluster {
     pub async fn check_writes(
         &self,
         entry_nodes: &[usize],
-        kind: &str,
+        actor_type: &str,
         logs: &[WriterLog],
     ) -> Vec<String> {
         let checks = logs.iter().enumerate().map(async |(n, log)| {
             let address = self.node(entry_nodes[n % entry_nodes.len()]).http();
-            log.compare(address, kind).await
+            log.compare(address, actor_type).await
         });
         join_all(checks).await.concat()
     }
 }
 
-/// Whether a `/cluster/v1/partitions` response shows every group placed as planned on `storage`
+/// Whether a `/cluster/v1/partitions` response shows every group placed as planned on `storage_nodes`
 /// nodes, with `voters` voters and an owner for each partition.
-pub(crate) fn is_settled(response: &Value, storage: usize, voters: usize) -> bool {
-    let meta_voters = if storage < 5 { voters } else { 5 };
+pub(crate) fn is_settled(response: &Value, storage_nodes: usize, voters: usize) -> bool {
+    let meta_voters = if storage_nodes < 5 { voters } else { 5 };
     let is_group_settled = |row: &Value, voters: usize| {
         let replicas = row["replicas"]
             .as_array()
@@ -476,8 +476,8 @@ pub(crate) fn is_settled(response: &Value, storage: usize, voters: usize) -> boo
         .filter_map(|row| row["leader"]["id"].as_str())
         .collect();
 
-    nodes.len() == storage
-        && leaders.len() == storage.min(rows.len())
+    nodes.len() == storage_nodes
+        && leaders.len() == storage_nodes.min(rows.len())
         && rows
             .iter()
             .all(|row| is_group_settled(row, voters) && !row["owner"].is_null())

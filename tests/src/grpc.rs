@@ -45,9 +45,9 @@ pub async fn client(node: &Node) -> Client {
 }
 
 /// Builds a call of an actor's method, without data or metadata.
-pub fn call(kind: &str, id: &str, method: &str) -> InvokeActorRequest {
+pub fn call(actor_type: &str, id: &str, method: &str) -> InvokeActorRequest {
     InvokeActorRequest {
-        actor_type: kind.to_owned(),
+        actor_type: actor_type.to_owned(),
         actor_id: id.to_owned(),
         method: method.to_owned(),
         ..InvokeActorRequest::default()
@@ -215,7 +215,7 @@ impl StreamHost {
         );
 
         let requests = Arc::<Mutex<Vec<ResponseType>>>::default();
-        let record = requests.clone();
+        let recorded_requests = requests.clone();
         let replies = responses.clone();
         let handler: Handler = Box::new(handler);
         let task = tokio::spawn(async move {
@@ -229,7 +229,7 @@ impl StreamHost {
                 let response = FromApp {
                     request_type: Some(with_request_id(request_id(&request), response)),
                 };
-                record.lock().push(request);
+                recorded_requests.lock().push(request);
                 // The stream may have ended meanwhile.
                 let _ = replies.send(response).await;
             }

@@ -133,16 +133,28 @@ impl Lan {
 
     /// Puts a node into a namespace of its own.
     pub fn attach(&self, index: usize, setup: Setup) -> Setup {
-        let id = self.create_namespace(index, &setup);
+        let holder_pid = self.create_namespace(index, &setup);
 
-        let port = format!("port{index}");
+        let bridge_port = format!("port{index}");
         run(
             "ip",
             &[
-                "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &id,
+                "link",
+                "add",
+                &bridge_port,
+                "type",
+                "veth",
+                "peer",
+                "name",
+                "eth0",
+                "netns",
+                &holder_pid,
             ],
         );
-        run("ip", &["link", "set", &port, "master", "bridge", "up"]);
+        run(
+            "ip",
+            &["link", "set", &bridge_port, "master", "bridge", "up"],
+        );
         self.run_inside(
             index,
             &[
@@ -169,7 +181,7 @@ impl Lan {
 
         setup
             .listen_on(Self::address(index))
-            .wrapped_by(&["nsenter", &format!("--net=/proc/{id}/ns/net")])
+            .wrapped_by(&["nsenter", &format!("--net=/proc/{holder_pid}/ns/net")])
     }
 
     /// Starts a process that holds a new network namespace, and returns its pid once the namespace
@@ -181,9 +193,9 @@ impl Lan {
         let mut command = Command::new("unshare");
         command.args(["--net", "sleep", "infinity"]);
         let holder = Process::start(&mut command, &setup.home().join("namespace"));
-        let id = holder.id().to_string();
+        let holder_pid = holder.id().to_string();
 
-        let holder_namespace = format!("/proc/{id}/ns/net");
+        let holder_namespace = format!("/proc/{holder_pid}/ns/net");
         let test_namespace = Path::new("/proc/self/ns/net").read_link().ok();
         // This takes only a moment, and there is no event to wait for.
         while Path::new(&holder_namespace).read_link().ok() == test_namespace {
@@ -191,7 +203,7 @@ impl Lan {
         }
 
         holders.push(holder);
-        id
+        holder_pid
     }
 
     /// Runs a command in the namespace of a node.

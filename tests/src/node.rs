@@ -59,9 +59,9 @@ fn sum_metric(metrics: &str, selector: &str) -> Option<u64> {
 /// A node process under test. Dropping it kills the process.
 pub struct Node {
     process: Process,
-    started: Instant,
+    started_at: Instant,
     setup: Setup,
-    log: PathBuf,
+    log_path: PathBuf,
 }
 
 impl Node {
@@ -71,7 +71,7 @@ impl Node {
 
     /// The time at which the current process was started.
     pub fn started(&self) -> Instant {
-        self.started
+        self.started_at
     }
 
     /// Changes the settings of the next start.
@@ -99,23 +99,23 @@ impl Node {
     }
 
     pub fn http(&self) -> SocketAddr {
-        SocketAddr::new(self.setup.host, self.setup.http)
+        SocketAddr::new(self.setup.host, self.setup.http_port)
     }
 
     pub fn grpc(&self) -> SocketAddr {
-        SocketAddr::new(self.setup.host, self.setup.grpc)
+        SocketAddr::new(self.setup.host, self.setup.grpc_port)
     }
 
     /// The address at which other nodes reach this one.
     pub fn peer(&self) -> SocketAddr {
         SocketAddr::new(
             self.setup.advertised.unwrap_or(self.setup.host),
-            self.setup.peer,
+            self.setup.peer_port,
         )
     }
 
     pub fn metrics(&self) -> SocketAddr {
-        SocketAddr::new(self.setup.host, self.setup.metrics)
+        SocketAddr::new(self.setup.host, self.setup.metrics_port)
     }
 
     pub fn data(&self) -> PathBuf {
@@ -428,8 +428,8 @@ impl Node {
     /// Restarts the node with the same settings and data, without waiting for it to become healthy.
     pub fn respawn(&mut self) {
         self.process.kill();
-        self.started = Instant::now();
-        self.process = Process::start(&mut self.setup.command_line(), &self.log);
+        self.started_at = Instant::now();
+        self.process = Process::start(&mut self.setup.command_line(), &self.log_path);
     }
 
     /// Restarts the node and waits until its outbound APIs work.

@@ -21,7 +21,7 @@ const LOG_TAIL_BYTES: usize = 12_000;
 pub struct Process {
     child: Child,
     group: u32,
-    log: PathBuf,
+    log_path: PathBuf,
     _log_link: Option<LogLink>,
     exit_status: Option<ExitStatus>,
     detached: bool,
@@ -50,7 +50,7 @@ impl Process {
         Self {
             child,
             group,
-            log: log.to_owned(),
+            log_path: log.to_owned(),
             _log_link: LogLink::link(log),
             exit_status: None,
             detached: false,
@@ -63,7 +63,7 @@ impl Process {
 
     /// Returns everything that the process has printed.
     pub fn log(&self) -> String {
-        String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
+        String::from_utf8_lossy(&fs::read(&self.log_path).unwrap_or_default()).into_owned()
     }
 
     /// Returns the exit status, or `None` if the process is still running.
@@ -132,7 +132,11 @@ impl Drop for Process {
             let start = (log.len().saturating_sub(LOG_TAIL_BYTES)..log.len())
                 .find(|index| log.is_char_boundary(*index))
                 .unwrap_or(0);
-            eprintln!("---- end of {} ----\n{}", self.log.display(), &log[start..]);
+            eprintln!(
+                "---- end of {} ----\n{}",
+                self.log_path.display(),
+                &log[start..]
+            );
         }
     }
 }
@@ -142,26 +146,26 @@ fn pid(id: u32) -> Pid {
 }
 
 /// Returns the resident memory of a process, in bytes.
-pub fn resident_memory(id: u32) -> u64 {
-    read_status_bytes(id, "VmRSS:")
+pub fn resident_memory(pid: u32) -> u64 {
+    read_status_bytes(pid, "VmRSS:")
 }
 
 /// Returns the peak resident memory of a process since [`reset_peak_memory`], in bytes.
-pub fn peak_memory(id: u32) -> u64 {
-    read_status_bytes(id, "VmHWM:")
+pub fn peak_memory(pid: u32) -> u64 {
+    read_status_bytes(pid, "VmHWM:")
 }
 
 /// Resets the peak of a process to its present memory, and returns that.
-pub fn reset_peak_memory(id: u32) -> u64 {
+pub fn reset_peak_memory(pid: u32) -> u64 {
     // proc_pid_clear_refs(5): 5 resets the peak.
-    fs::write(format!("/proc/{id}/clear_refs"), "5").expect("reset the peak of an own child");
-    peak_memory(id)
+    fs::write(format!("/proc/{pid}/clear_refs"), "5").expect("reset the peak of an own child");
+    peak_memory(pid)
 }
 
 /// Reads a size from `/proc/<id>/status` and converts it to bytes.
-fn read_status_bytes(id: u32, name: &str) -> u64 {
+fn read_status_bytes(pid: u32, name: &str) -> u64 {
     let status =
-        fs::read_to_string(format!("/proc/{id}/status")).expect("read the status of an own child");
+        fs::read_to_string(format!("/proc/{pid}/status")).expect("read the status of an own child");
     let line = status
         .lines()
         .find_map(|line| line.strip_prefix(name))
@@ -184,9 +188,9 @@ pub struct Descriptors {
     pub others: usize,
 }
 
-pub fn descriptors(id: u32) -> Descriptors {
+pub fn descriptors(pid: u32) -> Descriptors {
     let directory =
-        fs::read_dir(format!("/proc/{id}/fd")).expect("list descriptors of an own child");
+        fs::read_dir(format!("/proc/{pid}/fd")).expect("list descriptors of an own child");
     // A descriptor may be closed while the list is read.
     let targets = directory.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
     let (sockets, others): (Vec<_>, Vec<_>) =
@@ -198,8 +202,8 @@ pub fn descriptors(id: u32) -> Descriptors {
 }
 
 /// Whether a process has a file under `directory` open. False if the process has ended.
-pub fn has_open(id: u32, directory: &Path) -> bool {
-    let open = fs::read_dir(format!("/proc/{id}/fd"))
+pub fn has_open_file_under(pid: u32, directory: &Path) -> bool {
+    let open = fs::read_dir(format!("/proc/{pid}/fd"))
         .into_iter()
         .flatten()
         .flatten();
@@ -208,8 +212,8 @@ pub fn has_open(id: u32, directory: &Path) -> bool {
 }
 
 /// Returns the number of threads of a process.
-pub fn threads(id: u32) -> usize {
-    fs::read_dir(format!("/proc/{id}/task"))
+pub fn threads(pid: u32) -> usize {
+    fs::read_dir(format!("/proc/{pid}/task"))
         .expect("list threads of an own child")
         .count()
 }

@@ -15,12 +15,15 @@ const TESTS: &str = include_str!("../time-limits.txt");
 /// Call it on the thread of the test. Where limits are not enforced, it panics unless the test is
 /// listed for `make bench-limits`, so that no limit goes unchecked.
 #[track_caller]
-pub fn check(what: &str, measured: Duration, limit: Duration) {
+pub fn check(description: &str, measured: Duration, limit: Duration) {
     // `.ci/bench-limits` looks for this line.
-    println!("time limit: {what}: {measured:.1?} of {limit:.1?}");
+    println!("time limit: {description}: {measured:.1?} of {limit:.1?}");
 
     if env::var_os(ENFORCE_VAR).is_some() {
-        assert!(measured <= limit, "{what}: {measured:?} exceeds {limit:?}");
+        assert!(
+            measured <= limit,
+            "{description}: {measured:?} exceeds {limit:?}"
+        );
         return;
     }
 
@@ -33,9 +36,9 @@ pub fn check(what: &str, measured: Duration, limit: Duration) {
 }
 
 /// Awaits `future`, and passes its duration to [`check`]. The future needs its own timeout.
-pub async fn measure<T>(what: &str, limit: Duration, future: impl Future<Output = T>) -> T {
+pub async fn measure<T>(description: &str, limit: Duration, future: impl Future<Output = T>) -> T {
     let started = Instant::now();
     let output = future.await;
-    check(what, started.elapsed(), limit);
+    check(description, started.elapsed(), limit);
     output
 }

@@ -19,13 +19,13 @@ use callboard_os::port_holder;
 const TYPICAL_START_TIME: Duration = Duration::from_secs(5);
 
 /// Returns when the app has been reached on `port`, or once the log says where it listens instead.
-pub async fn watch(app: AppChannel, port: u16, group: i32) {
+pub async fn watch(app: AppChannel, port: u16, process_group: i32) {
     let mut view = app.watch();
     while tokio::time::timeout(TYPICAL_START_TIME, view.wait_for(|view| view.port_open))
         .await
         .is_err()
     {
-        let listening = spawn_blocking(move || port_holder::listening_addresses(group))
+        let listening = spawn_blocking(move || port_holder::listening_addresses(process_group))
             .await
             .unwrap_or_default();
 

@@ -45,7 +45,7 @@ pub fn start(
     }
 
     let registry_addresses = node.config.listen_addresses(PortPurpose::Registry);
-    let url_host = url_host(
+    let registry_host = url_host(
         node,
         if registry_addresses.is_empty() {
             &node.config.http.listen
@@ -76,13 +76,13 @@ pub fn start(
         } else {
             ""
         };
-        register_port(node, format!("rest://{url_host}:{port}/{query}"));
+        register_port(node, format!("rest://{registry_host}:{port}/{query}"));
     }
 
     node.tasks().spawn(
         TaskKind::Service,
         "registry-engine",
-        follow_cluster(node.clone(), url_host),
+        follow_cluster(node.clone(), registry_host),
     );
     Ok(())
 }

@@ -15,7 +15,7 @@ use callboard_http::server::{
     ConnectionTransport, HttpServer, PortGroup, RequestHandler, ResponseFuture, ServedResponse,
     ServerLimits, ServerProtocols,
 };
-use callboard_http::sites::{LinkUse, SiteRules};
+use callboard_http::sites::{CrossSiteLinks, SiteRules};
 use callboard_ingress_server::quotas::QuotaCounts;
 use callboard_invoke::ServiceInvoker;
 use callboard_invoke::endpoint::AppEndpoint;
@@ -204,7 +204,7 @@ fn app_endpoint(
     AppEndpoint {
         invoker: invoker.clone(),
         registry: node.blocks.registry.clone(),
-        limit: node.config.http.max_body,
+        max_body_bytes: node.config.http.max_body,
         sites: sites.clone(),
         client: Ipv4Addr::LOCALHOST.into(),
     }
@@ -406,9 +406,9 @@ impl RequestHandler for ConsolePort {
         })
     }
 
-    fn connected(&self, client: SocketAddr) -> Self {
+    fn for_client(&self, client: SocketAddr) -> Self {
         Self {
-            console: self.console.connected(client),
+            console: self.console.for_client(client),
             transport: self.transport,
         }
     }
@@ -439,7 +439,9 @@ impl<H: RequestHandler> RequestHandler for MonitoringPort<H> {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             if head.headers.contains_key(ACCEPT_LANGUAGE)
-                && let Some(refusal) = self.sites.refusal(self.client, &head, LinkUse::Allowed)
+                && let Some(refusal) =
+                    self.sites
+                        .refusal(self.client, &head, CrossSiteLinks::Allowed)
             {
                 return text(StatusCode::FORBIDDEN, refusal.to_string()).map(ServedResponse::from);
             }
@@ -447,9 +449,9 @@ impl<H: RequestHandler> RequestHandler for MonitoringPort<H> {
         })
     }
 
-    fn connected(&self, client: SocketAddr) -> Self {
+    fn for_client(&self, client: SocketAddr) -> Self {
         Self {
-            handler: self.handler.connected(client),
+            handler: self.handler.for_client(client),
             sites: self.sites.clone(),
             client: client.ip().to_canonical(),
         }

@@ -12,14 +12,14 @@ pub(crate) fn resource_source(config: &Config) -> ResourceSource {
     ResourceSource {
         directories: config.resources.clone(),
         configurations: config.configurations.clone(),
-        names_configuration: config.has_explicit_configuration,
+        has_config_flag: config.has_explicit_configuration,
         ignored_middleware: config.ignored_middleware.clone(),
         app_speaks_grpc: config
             .app
             .as_ref()
             .is_some_and(|app| app.protocol.is_grpc()),
-        default_store: config.default_store,
-        means_built_in_broker: config.confirms_built_in_broker,
+        needs_default_store: config.default_store,
+        confirms_built_in_broker: config.confirms_built_in_broker,
         app_id: config.app_id.clone(),
         namespace: std::env::var("NAMESPACE")
             .ok()

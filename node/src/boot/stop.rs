@@ -222,11 +222,11 @@ pub async fn drain(
     // to be committed.
     let _ = tokio::time::timeout(remaining(), node.blocks.actors.wait_for_jobs()).await;
 
-    let mut exit = None;
+    let mut app_exit_code = None;
     if let Some(child) = child {
         let app = child.stop().await;
         in_order &= app.is_graceful;
-        exit = app.app_exit_code;
+        app_exit_code = app.app_exit_code;
     } else if has_external_app {
         let _ = tokio::time::timeout(remaining(), wait_until_idle(&servers.admission)).await;
     }
@@ -259,7 +259,7 @@ pub async fn drain(
     }
     StopResult {
         is_graceful: in_order,
-        app_exit_code: exit,
+        app_exit_code: app_exit_code,
     }
 }
 
@@ -288,12 +288,12 @@ pub async fn end_tasks(tasks: &Tasks) {
 /// Waits until no request has come for [`APP_IDLE_TIMEOUT`].
 async fn wait_until_idle(admission: &RequestAdmission) {
     let mut served = admission.served();
-    let mut since = clock::monotonic();
-    while clock::monotonic().saturating_since(since) < APP_IDLE_TIMEOUT {
+    let mut idle_since = clock::monotonic();
+    while clock::monotonic().saturating_since(idle_since) < APP_IDLE_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
         let now_served = admission.served();
         if now_served != served || admission.in_progress() > 0 {
-            (served, since) = (now_served, clock::monotonic());
+            (served, idle_since) = (now_served, clock::monotonic());
         }
     }
 }

@@ -48,16 +48,16 @@ struct StoreBlocks(Arc<BuildingBlocks>);
 
 #[async_trait]
 impl StoreParts for StoreBlocks {
-    async fn wait_until_idle(&self, turns_by: Instant) -> bool {
+    async fn wait_until_idle(&self, turn_deadline: Instant) -> bool {
         OwnerState::quiesce(
             &self.0.actors.owners().serving(),
             NextOwner::StartsAtOnce,
-            turns_by,
+            turn_deadline,
         )
         .await
     }
 
-    async fn hand_over(&self, dir: &Path, turns_by: Instant, limit: Duration) {
-        store_handover::hand_over(&self.0.actors, dir, turns_by, limit).await;
+    async fn hand_over(&self, dir: &Path, turn_deadline: Instant, limit: Duration) {
+        store_handover::hand_over(&self.0.actors, dir, turn_deadline, limit).await;
     }
 }

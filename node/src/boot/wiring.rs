@@ -40,7 +40,7 @@ pub struct WiredNode {
     pub member: ClusterMember,
     pub blocks: BuildingBlocks,
     /// The quota counters of the ingress, which any node may hold.
-    pub counts: QuotaCounts,
+    pub quota_counts: QuotaCounts,
 }
 
 /// Opens the store, finds the cluster, and starts the parts. After an error the store is closed.
@@ -81,7 +81,7 @@ fn start_parts(
     let tasks = joined.tasks();
 
     // 1. The parts that other nodes call.
-    let counts = QuotaCounts::new(joined.links.clone());
+    let quota_counts = QuotaCounts::new(joined.links.clone());
     let backup = StartingBackup::new(&context)?;
     backup.prepare_directory().context("--backup-to")?;
     let left_actors = left_actors.context("read the list of opened actors")?;
@@ -107,7 +107,7 @@ fn start_parts(
     let pod_cache = Arc::new(super::readiness::pod_status::PodCache::default());
 
     // 2. The handlers for the calls of other nodes.
-    let handlers = counts.serve_peers(PeerHandlers::new());
+    let handlers = quota_counts.serve_peers(PeerHandlers::new());
     let handlers = actors.serve_peers(handlers);
     let handlers = registry.serve_peers(handlers);
     let handlers = backup.serve_peers(handlers);
@@ -151,7 +151,7 @@ fn start_parts(
     Ok(WiredNode {
         member,
         blocks,
-        counts,
+        quota_counts,
     })
 }
 
@@ -212,7 +212,7 @@ pub fn start_invoker(node: &NodeContext) -> anyhow::Result<ServiceInvoker> {
         joined.advertised_ip(),
         &rustix::system::uname().nodename().to_string_lossy(),
     );
-    invoker.connect(RemoteApps::new(
+    invoker.connect_remote_apps(RemoteApps::new(
         joined.node(),
         machine,
         joined.cluster()?,
@@ -232,7 +232,7 @@ pub fn start_invoker(node: &NodeContext) -> anyhow::Result<ServiceInvoker> {
 
     peers.serve_requests(Arc::new(AppService {
         invoker: invoker.clone(),
-        limit: config.http.max_body,
+        max_body_bytes: config.http.max_body,
     }));
     Ok(invoker)
 }

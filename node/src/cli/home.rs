@@ -56,7 +56,9 @@ fn add_configuration(launch: &mut NodeLaunch, file: PathBuf) {
         ..config.clone()
     };
 
-    match check(&candidate).or_else(|error| if has_rules { Ok(()) } else { Err(error) }) {
+    match check_configuration(&candidate)
+        .or_else(|error| if has_rules { Ok(()) } else { Err(error) })
+    {
         Ok(()) => {
             launch
                 .implicit_files
@@ -114,7 +116,7 @@ fn add_components(launch: &mut NodeLaunch, directory: PathBuf) {
 }
 
 /// Checks everything that a start reads from a Configuration.
-fn check(config: &Config) -> anyhow::Result<()> {
+fn check_configuration(config: &Config) -> anyhow::Result<()> {
     let env = |name: &str| std::env::var(name).ok();
     callboard_resources::metrics(&config.configurations, env)?;
     callboard_resources::trust_domain(&config.configurations, env)?;

@@ -26,7 +26,7 @@ pub struct LogSettings {
     /// The app id, for lines with Dapr's fields.
     pub app_id: String,
     /// The node's label, if other nodes write to the same console.
-    pub shared: Option<LogLabel>,
+    pub shared_console: Option<LogLabel>,
 }
 
 /// How a node logs if several share a console.
@@ -83,7 +83,7 @@ impl LogSettings {
     }
 
     fn writer(&self) -> Result<BoxMakeWriter, String> {
-        Ok(match (&self.shared, self.output) {
+        Ok(match (&self.shared_console, self.output) {
             (Some(shared), _) => shared.writer()?,
             (None, LogOutput::Stdout) => BoxMakeWriter::new(std::io::stdout),
             (None, LogOutput::Stderr) => BoxMakeWriter::new(std::io::stderr),
@@ -123,8 +123,8 @@ pub fn init(settings: &LogSettings) -> Result<(), String> {
         .with_writer(writer)
         .log_internal_errors(false);
 
-    let on_terminal = settings.shared.is_none() && is_terminal(settings.output);
-    let lines = |form| DaprLines::new(&settings.app_id, form);
+    let on_terminal = settings.shared_console.is_none() && is_terminal(settings.output);
+    let lines = |line_format| DaprLines::new(&settings.app_id, line_format);
     let result = match settings.format {
         LogFormat::Json => builder.event_format(lines(DaprLineFormat::Json)).try_init(),
         LogFormat::Logfmt if !on_terminal => builder

@@ -46,7 +46,7 @@ pub fn redirect_to_files(launch: &mut NodeLaunch, now: u64) {
 
     let file = file(plan.node, "daprd");
     let is_shown = plan.node != LogDestination::File || file.is_none();
-    launch.log.shared = Some(LogLabel {
+    launch.log.shared_console = Some(LogLabel {
         prefix: format!("== DAPR - {app_id} == "),
         is_verbose: is_shown,
         file,
@@ -118,7 +118,7 @@ mod tests {
             lines(&usual),
             (Some("== APP - shop == "), Some(&*file("app")))
         );
-        let shared = usual.log.shared.as_ref().unwrap();
+        let shared = usual.log.shared_console.as_ref().unwrap();
         assert_eq!(
             (shared.is_verbose, shared.file.as_deref()),
             (false, Some(&*file("daprd")))
@@ -131,7 +131,7 @@ mod tests {
             ],
         );
         assert_eq!(lines(&other), (None, Some(&*file("app"))));
-        let shared = other.log.shared.as_ref().unwrap();
+        let shared = other.log.shared_console.as_ref().unwrap();
         assert_eq!((shared.is_verbose, shared.file.as_deref()), (true, None));
     }
 
@@ -144,7 +144,7 @@ mod tests {
         );
         assert_eq!(lines(&launch), (Some("== APP - shop == "), None));
         assert!(
-            launch.log.shared.as_ref().unwrap().is_verbose && launch.notices.len() == 1,
+            launch.log.shared_console.as_ref().unwrap().is_verbose && launch.notices.len() == 1,
             "{launch:?}"
         );
     }

@@ -22,7 +22,7 @@ enum TextStyle {
 }
 
 impl TextStyle {
-    const fn escape(self) -> &'static str {
+    const fn ansi_sequence(self) -> &'static str {
         match self {
             Self::Plain => "\x1b[0m",
             Self::Bold => "\x1b[0;1m",
@@ -293,13 +293,13 @@ impl MarkdownWriter {
         let mut current = TextStyle::Plain;
         for (letter, style) in &text[..end] {
             if self.has_styles && *style != current {
-                line.push_str(style.escape());
+                line.push_str(style.ansi_sequence());
                 current = *style;
             }
             line.push(*letter);
         }
         if current != TextStyle::Plain {
-            line.push_str(TextStyle::Plain.escape());
+            line.push_str(TextStyle::Plain.ansi_sequence());
         }
 
         self.out.extend([line.trim_end(), "\n"]);
@@ -362,11 +362,11 @@ fn column_widths(rows: &[Vec<StyledText>], available_width: usize) -> Option<Vec
         .collect();
     while widths.iter().map(|width| width + GAP.len()).sum::<usize>() > available_width + GAP.len()
     {
-        let can_shrink = widths
+        let shrinkable = widths
             .iter_mut()
             .zip(&min_widths)
             .filter(|(width, min)| **width > **min);
-        let widest = can_shrink
+        let widest = shrinkable
             .map(|(width, _)| width)
             .max_by_key(|width| **width)?;
         *widest -= 1;

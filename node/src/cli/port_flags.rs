@@ -20,14 +20,14 @@ pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig)
         ProgramName::Daprd => PortChoice::fixed(port.number),
     };
 
-    let http = for_program(default.http);
-    let grpc = for_program(default.grpc);
-    let metrics = default.metrics.map(for_program);
-    let peer = match reader.program {
+    let default_http = for_program(default.http);
+    let default_grpc = for_program(default.grpc);
+    let default_metrics = default.metrics.map(for_program);
+    let default_peer = match reader.program {
         ProgramName::Callboard | ProgramName::Dapr => for_program(default.peer),
         ProgramName::Daprd => PortChoice::preferred(daprd_peer_port(app_id)),
     };
-    let metrics_port = reader.port("metrics-port").or(metrics);
+    let metrics_port = reader.port("metrics-port").or(default_metrics);
     let console = match reader.program {
         // File permissions protect Unix sockets. A port would open the cluster API to all
         // users of the machine.
@@ -39,9 +39,11 @@ pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig)
     let console = reader.port("console-port").or(console);
 
     PortConfig {
-        http: reader.port("dapr-http-port").unwrap_or(http),
-        grpc: reader.port("dapr-grpc-port").unwrap_or(grpc),
-        peer: reader.port("dapr-internal-grpc-port").unwrap_or(peer),
+        http: reader.port("dapr-http-port").unwrap_or(default_http),
+        grpc: reader.port("dapr-grpc-port").unwrap_or(default_grpc),
+        peer: reader
+            .port("dapr-internal-grpc-port")
+            .unwrap_or(default_peer),
         metrics: if reader.switch("enable-metrics", true) {
             metrics_port
         } else {

@@ -37,14 +37,14 @@ pub use parse::{MAX_APPS, parse_apps};
 /// How long each node may drain. The node's own limit is shorter.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Under the name `dapr`, these ports are free ones if the file does not set them.
-const PORTS: &[&str] = &[
+const PORT_FLAGS: &[&str] = &[
     "dapr-http-port",
     "dapr-grpc-port",
     "dapr-internal-grpc-port",
     "metrics-port",
 ];
 /// Flags beside `--run-file` that apply to all apps. They decide which data the apps change.
-const FORWARDED: [&str; 2] = ["cluster", "ephemeral"];
+const FORWARDED_FLAGS: [&str; 2] = ["cluster", "ephemeral"];
 /// The log directory of an app and its node, in the app's directory.
 const LOG_DIRECTORY: &str = ".dapr/logs";
 
@@ -54,7 +54,7 @@ pub struct RunFileArgs {
     file: PathBuf,
     /// `--check` with its value. Passed to each `run`.
     check: Option<String>,
-    /// The given flags of [`FORWARDED`] with their values. Passed to each `run`.
+    /// The given flags of [`FORWARDED_FLAGS`] with their values. Passed to each `run`.
     forwarded: Vec<String>,
     /// Other given flags that protect nothing. They have no effect, since the file has the flags of
     /// each app.
@@ -64,11 +64,11 @@ pub struct RunFileArgs {
 }
 
 /// Whether the apps are as safe without this flag as with it.
-fn is_harmless(flag: &FlagSpec) -> bool {
+fn is_safe_to_ignore(flag: &FlagSpec) -> bool {
     match flag.group {
         FlagGroup::Start | FlagGroup::Limits | FlagGroup::Logs | FlagGroup::Ignored => true,
         FlagGroup::App | FlagGroup::Hidden => !["app-protocol", "app-ssl"].contains(&flag.name),
-        FlagGroup::Api => PORTS.contains(&flag.name) || flag.name == "enable-api-logging",
+        FlagGroup::Api => PORT_FLAGS.contains(&flag.name) || flag.name == "enable-api-logging",
         FlagGroup::Cluster | FlagGroup::Storage | FlagGroup::Registry | FlagGroup::Ingress => false,
     }
 }
@@ -90,7 +90,7 @@ impl RunFileArgs {
         let check = values.text("check").map(|value| format!("--check={value}"));
 
         // Each node reports a blank value itself.
-        let forwarded = FORWARDED
+        let forwarded = FORWARDED_FLAGS
             .into_iter()
             .filter(|flag| values.has(flag))
             .map(|flag| format!("--{flag}={}", values.text(flag).unwrap_or_default()))
@@ -100,10 +100,10 @@ impl RunFileArgs {
         let mut refused = UsageErrors::default();
         let others = flags::FLAGS
             .iter()
-            .filter(|flag| flag.name != "check" && !FORWARDED.contains(&flag.name));
+            .filter(|flag| flag.name != "check" && !FORWARDED_FLAGS.contains(&flag.name));
         for flag in others.filter(|flag| values.has(flag.name)) {
             let name = format!("--{}", flag.name);
-            if is_harmless(flag) {
+            if is_safe_to_ignore(flag) {
                 ignored.push(name);
                 continue;
             }
@@ -228,12 +228,12 @@ pub async fn run(
         }
     }
 
-    let mut exit = 0;
+    let mut exit_code = 0;
     while let Some(code) = nodes.join_next().await {
         let code = code.unwrap_or(1);
-        exit = if exit == 0 { code } else { exit };
+        exit_code = if exit_code == 0 { code } else { exit_code };
     }
-    Ok(exit)
+    Ok(exit_code)
 }
 
 /// Prints a line for the user. The texts are those of Dapr's launcher.
@@ -251,7 +251,7 @@ impl RunFileApp {
                 .iter()
                 .any(|flag| flag.starts_with(&format!("--{port}=")))
         };
-        let free: Vec<_> = PORTS
+        let free: Vec<_> = PORT_FLAGS
             .iter()
             .filter(is_unset)
             .map(|port| format!("--{port}=0"))

@@ -10,12 +10,12 @@ pub fn read(reader: &mut FlagReader<'_>) -> SecretsConfig {
         kubernetes: kubernetes_access(reader.flags, reader.env),
         is_kubernetes_mode: reader.flags.text("mode") == Some("kubernetes"),
         hides_builtin_store: reader.switch("disable-builtin-k8s-secret-store", false),
-        stand_in: reader.flags.text("secrets-from").map(stand_in),
+        stand_in: reader.flags.text("secrets-from").map(parse_stand_in),
     }
 }
 
 /// Reads `env`, `env:PREFIX`, or the path of a file.
-fn stand_in(text: &str) -> SecretsStandIn {
+fn parse_stand_in(text: &str) -> SecretsStandIn {
     match text.split_once(':').unwrap_or((text, "")) {
         ("env", prefix) => SecretsStandIn::Env {
             prefix: prefix.to_owned(),

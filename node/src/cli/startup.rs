@@ -11,7 +11,7 @@ use callboard_base::descriptors::{self, OptionalParts};
 use callboard_config::{Config, DataDir, NodeRole};
 use callboard_os::app_process::AppOutput;
 use callboard_os::data_dir::DataDirChoice;
-use callboard_os::discovery::{NodeRealm, RunningNode, UNIX_SOCKET};
+use callboard_os::discovery::{NodeRealm, RunningNode, UNIX_SOCKET_PREFIX};
 use callboard_os::env::ProcessEnv;
 use callboard_os::program_name::ProgramName;
 use callboard_os::{app_dir, app_process, data_dir, env, listeners, port_holder};
@@ -76,7 +76,7 @@ pub(super) fn prepare(
     let entry = RunningNode {
         node_log: launch
             .log
-            .shared
+            .shared_console
             .as_ref()
             .and_then(|label| label.file.clone()),
         template: launch.template,
@@ -254,7 +254,7 @@ fn discovery_entry(
     data: &data_dir::HeldDataDir,
     child: Option<&app_process::AppCommand>,
 ) -> RunningNode {
-    let address = listeners
+    let tcp_address = listeners
         .http
         .iter()
         .filter_map(|listener| listener.local_addr().ok())
@@ -264,11 +264,13 @@ fn discovery_entry(
         .as_ref()
         .and_then(|socket| std::path::absolute(socket.path()).ok());
     let socket = socket
-        .map(|path| format!("{UNIX_SOCKET}{}", path.display()))
+        .map(|path| format!("{UNIX_SOCKET_PREFIX}{}", path.display()))
         .unwrap_or_default();
-    let local = address.map_or(socket, |address| match address.ip().is_unspecified() {
-        true => format!("127.0.0.1:{}", address.port()),
-        false => address.to_string(),
+    let local = tcp_address.map_or(socket, |tcp_address| {
+        match tcp_address.ip().is_unspecified() {
+            true => format!("127.0.0.1:{}", tcp_address.port()),
+            false => tcp_address.to_string(),
+        }
     });
 
     let pid = std::process::id();
@@ -381,7 +383,7 @@ mod tests {
         std::fs::create_dir_all(
             home.path()
                 .join("callboard/default/@apps/shop")
-                .join(data_dir::LOCK),
+                .join(data_dir::LOCK_FILE),
         )
         .unwrap();
         for (program, variable, directory, is_kept) in [

@@ -25,7 +25,7 @@ pub fn run(flags: &FlagValues) -> anyhow::Result<u8> {
     super::build_runtime()?.block_on(wait_for_outbound(&endpoint, WAIT_TIMEOUT))
 }
 
-pub async fn wait_for_outbound(endpoint: &ApiEndpoint, limit: Duration) -> anyhow::Result<u8> {
+pub async fn wait_for_outbound(endpoint: &ApiEndpoint, timeout: Duration) -> anyhow::Result<u8> {
     let started = Instant::now();
     loop {
         let result = tokio::time::timeout(
@@ -39,11 +39,11 @@ pub async fn wait_for_outbound(endpoint: &ApiEndpoint, limit: Duration) -> anyho
             return Ok(0);
         }
 
-        if started.elapsed() >= limit {
+        if started.elapsed() >= timeout {
             bail!(
                 "http://{} was not ready within {} s",
                 endpoint.authority,
-                limit.as_secs()
+                timeout.as_secs()
             );
         }
         tokio::time::sleep(POLL_INTERVAL).await;

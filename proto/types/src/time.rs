@@ -48,12 +48,16 @@ impl Timestamp {
     /// The time until the next multiple of `interval` since 1970. One that is less than 2 ms away
     /// counts as past: a timer that was set for it may end that much too early.
     pub fn until_next_multiple(self, interval: Duration) -> Duration {
-        const EARLY: i64 = 2_000;
+        const EARLY_MICROS: i64 = 2_000;
         let interval = i64::try_from(interval.as_micros())
             .unwrap_or(i64::MAX)
             .max(1);
-        let remaining = interval - self.as_micros().saturating_add(EARLY).rem_euclid(interval);
-        Duration::from_micros(remaining.saturating_add(EARLY).unsigned_abs())
+        let remaining = interval
+            - self
+                .as_micros()
+                .saturating_add(EARLY_MICROS)
+                .rem_euclid(interval);
+        Duration::from_micros(remaining.saturating_add(EARLY_MICROS).unsigned_abs())
     }
 
     /// The time from `earlier` to `self`; zero if `earlier` is the later one.

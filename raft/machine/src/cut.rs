@@ -85,11 +85,11 @@ pub fn cut_ends(
     confirmed: &BTreeMap<PartitionId, LeaderMark>,
     released: &[(PartitionId, LeaderMark)],
 ) -> Option<BTreeMap<PartitionId, LeaderMark>> {
-    let find_end = |(log, first): (&PartitionId, &LeaderMark)| {
-        let (_, last) = released
-            .iter()
-            .find(|(other, last)| other == log && last.term == first.term)?;
-        Some((*log, *last))
+    let find_end = |(log, confirmed_mark): (&PartitionId, &LeaderMark)| {
+        let (_, released_mark) = released.iter().find(|(other, released_mark)| {
+            other == log && released_mark.term == confirmed_mark.term
+        })?;
+        Some((*log, *released_mark))
     };
     confirmed.iter().map(find_end).collect()
 }

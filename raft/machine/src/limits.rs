@@ -49,7 +49,7 @@ pub const MAX_KEPT_RESPONSE_BYTES: u64 = 256 << 20;
 
 /// The maximum number of dropped firings that are kept per partition; after that the oldest is
 /// removed.
-pub const MAX_DROPPED: u64 = 1_024;
+pub const MAX_DROPPED_FIRINGS: u64 = 1_024;
 /// The maximum size of the reason kept with a dropped firing or a parked event; a longer one is
 /// truncated.
 pub(crate) const MAX_DROP_REASON_BYTES: usize = 1_024;
@@ -67,7 +67,7 @@ pub(crate) const MAX_PLACEMENTS: usize = 2 * MAX_REPLICAS as usize;
 /// The maximum number of registered nodes of a cluster, gateways included.
 pub const MAX_NODES: usize = 4_096;
 /// How many replica ids a lost majority may have given out that the remaining nodes do not know.
-pub const REPLICAS_FORGOTTEN: u64 = 1 << 20;
+pub const REPLICA_IDS_SKIPPED_BY_RECOVERY: u64 = 1 << 20;
 /// The maximum number of actor types registered in the whole cluster.
 pub const MAX_TYPES: usize = 65_536;
 /// The maximum size of the names of clusters, nodes, zones and apps.

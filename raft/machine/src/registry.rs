@@ -23,11 +23,12 @@ mod memory;
 mod apply_test;
 
 /// The lowest first key byte of a large row. Replicas store large rows; followers do not.
-pub const LARGE_ROWS: u8 = 128;
+pub const LARGE_ROWS_FIRST_BYTE: u8 = 128;
 
-/// Whether only replicas have the row with this key: see [`LARGE_ROWS`].
+/// Whether only replicas have the row with this key: see [`LARGE_ROWS_FIRST_BYTE`].
 pub fn is_large(key: &[u8]) -> bool {
-    key.first().is_some_and(|first| *first >= LARGE_ROWS)
+    key.first()
+        .is_some_and(|first| *first >= LARGE_ROWS_FIRST_BYTE)
 }
 
 pub use apply::{RegistryRows, apply};

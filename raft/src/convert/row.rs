@@ -285,14 +285,14 @@ fn table_from_number(number: u32) -> Result<StateTable, Invalid> {
 
 /// Computes the checksum of a chunk. The lengths are hashed too, so that the checksum changes when
 /// a byte moves from a key to its value.
-fn checksum(table: u32, rows: &[disk::SnapshotRow], end: Option<u64>) -> u64 {
+fn checksum(table: u32, rows: &[disk::SnapshotRow], total_rows: Option<u64>) -> u64 {
     let mut hash = Xxh3::new();
     hash.update(&table.to_le_bytes());
     for part in rows.iter().flat_map(|row| [&row.key, &row.value]) {
         hash.update(&(part.len() as u64).to_le_bytes());
         hash.update(part);
     }
-    hash.update(&end.unwrap_or(u64::MAX).to_le_bytes());
+    hash.update(&total_rows.unwrap_or(u64::MAX).to_le_bytes());
     hash.digest()
 }
 

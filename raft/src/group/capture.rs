@@ -30,7 +30,7 @@ impl Groups {
     /// Returns a mark for each log that this node leads with a quorum. The mark covers all that was
     /// committed before this call.
     pub async fn prepare_cut(&self, lease: Duration) -> Vec<(PartitionId, LeaderMark)> {
-        self.inner.stores.changes.renew(lease);
+        self.inner.stores.change_ring.renew(lease);
 
         let marks =
             self.led_logs()
@@ -115,7 +115,7 @@ impl Groups {
             .log_replica(log)
             .is_some_and(|replica| replica.state.applied_index() <= Some(after));
 
-        let ring = &self.inner.stores.changes;
+        let ring = &self.inner.stores.change_ring;
         match ring.page(log, after, until) {
             Some((commands, reached)) => BackupCommands {
                 commands,

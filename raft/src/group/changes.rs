@@ -89,7 +89,7 @@ impl GroupReplica {
         }
 
         let goal = voter_ids.clone();
-        let is_done = move |view: &MembershipView| view.voters == [goal.clone()];
+        let is_done = move |view: &MembershipView| view.voter_sets == [goal.clone()];
         self.run_change(
             MembershipChange::ReplaceAllVoters(voter_ids),
             is_done,
@@ -112,7 +112,7 @@ impl GroupReplica {
 
         let is_voter = self
             .membership_view()
-            .voters
+            .voter_sets
             .iter()
             .any(|voters| voters.contains(&id.0));
         if is_voter {
@@ -138,7 +138,7 @@ impl GroupReplica {
         self.ensure_leader()?;
         let is_voter = self
             .membership_view()
-            .voters
+            .voter_sets
             .iter()
             .all(|voters| voters.contains(&to.0));
         if !is_voter {
@@ -182,7 +182,7 @@ impl GroupReplica {
 
     /// Campaigns if no leader's lease forbids it.
     pub async fn campaign(&self) -> Result<(), ChangeError> {
-        if self.is_bound() {
+        if self.must_not_campaign() {
             return Err(ChangeError::Busy(self.group));
         }
         if self.promise.lock().holds(tokio::time::Instant::now()) {
@@ -269,7 +269,7 @@ impl GroupReplica {
             if let (Err(_), Some(term)) = (&outcome, resign_term)
                 && replica
                     .membership_view()
-                    .voters
+                    .voter_sets
                     .iter()
                     .all(|voters| voters.contains(&replica.state.replica))
             {
@@ -349,7 +349,7 @@ impl GroupReplica {
 
         MembershipView {
             members: membership.nodes().map(|(replica, _)| *replica).collect(),
-            voters: membership.get_joint_config().clone(),
+            voter_sets: membership.get_joint_config().clone(),
             is_committed: membership.log_id() == metrics.committed_membership_config.log_id(),
         }
     }
@@ -431,7 +431,7 @@ impl GroupReplica {
 struct MembershipView {
     members: BTreeSet<u64>,
     /// The voter sets: two during a joint membership, otherwise one.
-    voters: Vec<BTreeSet<u64>>,
+    voter_sets: Vec<BTreeSet<u64>>,
     /// Whether it is committed.
     is_committed: bool,
 }

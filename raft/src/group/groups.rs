@@ -143,7 +143,7 @@ impl Groups {
             log,
             state: stores.state,
             row_prefixes,
-            changes: Arc::default(),
+            change_ring: Arc::default(),
             gate: Arc::default(),
         };
 
@@ -159,21 +159,23 @@ impl Groups {
 
         let groups = Self {
             inner: Arc::new(GroupsInner {
-                rate: Arc::new(TransferRate::new(config.transfer_rate)),
+                transfer_rate: Arc::new(TransferRate::new(config.transfer_rate)),
                 config,
                 stores,
                 observer,
                 transport,
                 flusher: flusher.clone(),
-                publisher,
+                meta_publisher: publisher,
                 registry_feed: Arc::default(),
                 meta_copy: Mutex::new(meta_copy),
                 replicas,
                 partitions: watch::Sender::default(),
                 holdings: tokio::sync::Mutex::new(holdings),
-                snapshots: Arc::new(Semaphore::new(snapshot_transfer::MAX_CONCURRENT_SNAPSHOTS)),
+                snapshot_permits: Arc::new(Semaphore::new(
+                    snapshot_transfer::MAX_CONCURRENT_SNAPSHOTS,
+                )),
                 changes: watch::Sender::new(0),
-                full: RwLock::default(),
+                refused_data: RwLock::default(),
                 kept_stores: Mutex::default(),
                 tasks: Mutex::new(JoinSet::new()),
                 failure: watch::Sender::new(None),
@@ -182,7 +184,7 @@ impl Groups {
         };
         groups.spawn_background_tasks(flusher);
 
-        let changes = groups.inner.stores.row_prefixes.changes();
+        let prefix_changes = groups.inner.stores.row_prefixes.changes();
         let open_all = async {
             groups
                 .inner
@@ -195,7 +197,7 @@ impl Groups {
             return Err(error);
         }
 
-        groups.spawn_split_tasks(changes);
+        groups.spawn_split_tasks(prefix_changes);
         Ok(groups)
     }
 
@@ -207,7 +209,7 @@ impl Groups {
             report_failure(&failure, format!("flush the state: {error}"));
         });
 
-        let ring = self.inner.stores.changes.clone();
+        let ring = self.inner.stores.change_ring.clone();
         self.inner
             .tasks
             .lock()
@@ -223,18 +225,19 @@ impl Groups {
     }
 
     /// Starts the tasks that open forks and sweep unused rows whenever the row prefixes change.
-    fn spawn_split_tasks(&self, changes: watch::Receiver<()>) {
-        let open_forks = children::open_on_change(Arc::downgrade(&self.inner), changes.clone());
+    fn spawn_split_tasks(&self, prefix_changes: watch::Receiver<()>) {
+        let open_forks =
+            children::open_on_change(Arc::downgrade(&self.inner), prefix_changes.clone());
         self.inner.tasks.lock().spawn(open_forks);
 
-        let sweep_rows = shared_rows::run_sweeper(self.inner.stores.state.clone(), changes);
+        let sweep_rows = shared_rows::run_sweeper(self.inner.stores.state.clone(), prefix_changes);
         self.inner.tasks.lock().spawn(sweep_rows);
     }
 
     /// Whether this node has no cluster yet, or a crash has interrupted
     /// [`Groups::bootstrap`] here. Then the caller has to call that method or [`Groups::adopt`].
-    pub fn is_empty(&self) -> bool {
-        let state = self.inner.publisher.state();
+    pub fn needs_cluster(&self) -> bool {
+        let state = self.inner.meta_publisher.state();
         let has_meta_replica = self.inner.replica(GroupId::Meta).is_some();
         state.cluster.is_none() || (has_meta_replica && !bootstrap::is_complete(&state))
     }
@@ -328,7 +331,7 @@ impl Groups {
 
     /// Syncs the log without a change, and waits until that is done. Without writes, a disk that
     /// hangs would go unnoticed. If a sync has run for `limit` already, this queues no further one.
-    pub async fn try_sync(&self, limit: Duration) {
+    pub async fn probe_sync(&self, limit: Duration) {
         let writer = &self.inner.stores.log.writer;
         if writer
             .sync_times()
@@ -362,13 +365,13 @@ impl Groups {
     }
 
     /// Sets the data that local replicas refuse from other nodes because the disk is full.
-    pub fn set_full(&self, refused: RefusedData) {
-        *self.inner.full.write() = refused;
+    pub fn set_refused_data(&self, refused: RefusedData) {
+        *self.inner.refused_data.write() = refused;
     }
 
-    /// Whether any of the snapshot budget from the last [`Groups::set_full`] remains.
+    /// Whether any of the snapshot budget from the last [`Groups::set_refused_data`] remains.
     pub fn has_snapshot_budget(&self) -> bool {
-        self.inner.full.read().has_snapshot_budget()
+        self.inner.refused_data.read().has_snapshot_budget()
     }
 
     /// Returns the bytes that the stores will need beyond the reserve of `plan`: for their next
@@ -388,8 +391,8 @@ impl Groups {
             })
             .sum();
 
-        plan.debt(stores.log.db.next_compaction_bytes())
-            + plan.debt(stores.state.next_compaction_bytes())
+        plan.compaction_debt(stores.log.db.next_compaction_bytes())
+            + plan.compaction_debt(stores.state.next_compaction_bytes())
             + unapplied.saturating_sub(plan.flush_bytes())
     }
 

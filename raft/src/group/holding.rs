@@ -340,15 +340,15 @@ async fn mark_dropped(
     };
 
     let mark = spawn_blocking(move || {
-        let mut leave = |prefixes| {
+        let mut write_dropped = |prefixes| {
             let mut batch = StateBatch::default();
             shared_rows::mark_for_sweep(&mut batch, prefixes);
             marked.prefixes = prefixes;
             write_record(&*db, batch, group, marked)
         };
         match state {
-            None => leave(record.prefixes)?,
-            Some(state) => state.leave(|| leave(state.prefixes()))?,
+            None => write_dropped(record.prefixes)?,
+            Some(state) => state.leave(|| write_dropped(state.prefixes()))?,
         }
         Ok::<_, Error>(marked)
     });

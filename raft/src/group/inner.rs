@@ -26,7 +26,7 @@ use crate::state::meta_copy::MetaCopy;
 use crate::state::meta_publisher::MetaPublisher;
 use crate::state::registry_feed::RegistryFeed;
 use crate::state::state_machine::{
-    ApplyObserver, LiveHeader, MetaRules, PartitionRules, RegistryRules, StateMachine,
+    ApplyObserver, LiveHeader, MetaMachine, PartitionMachine, RegistryMachine, StateMachine,
 };
 use crate::type_config::{ElectionTiming, ReplicaMember};
 
@@ -40,7 +40,7 @@ pub(crate) struct GroupsInner {
     pub(super) observer: Arc<dyn ApplyObserver>,
     pub(super) transport: Arc<dyn RaftTransport>,
     pub(crate) flusher: Arc<StateFlusher>,
-    pub(crate) publisher: Arc<MetaPublisher>,
+    pub(crate) meta_publisher: Arc<MetaPublisher>,
     pub(crate) registry_feed: Arc<RegistryFeed>,
     pub(crate) meta_copy: Mutex<MetaCopy>,
     /// The replicas of all groups, in no order.
@@ -48,11 +48,11 @@ pub(crate) struct GroupsInner {
     pub(crate) partitions: watch::Sender<HeldPartitions>,
     pub(crate) holdings: tokio::sync::Mutex<ReplicaHoldings>,
     /// Permits for snapshots that this node receives.
-    pub(super) snapshots: Arc<Semaphore>,
-    pub(super) rate: Arc<TransferRate>,
+    pub(super) snapshot_permits: Arc<Semaphore>,
+    pub(super) transfer_rate: Arc<TransferRate>,
     pub(crate) changes: watch::Sender<u64>,
     /// The data that local replicas refuse because the disk is full.
-    pub(crate) full: RwLock<RefusedData>,
+    pub(crate) refused_data: RwLock<RefusedData>,
     /// The value of [`super::status::DataAlarms::kept_stores`].
     pub(super) kept_stores: Mutex<Vec<String>>,
     /// The tasks that [`Groups::open`](super::groups::Groups::open) starts, and one task per group
@@ -69,7 +69,7 @@ impl GroupsInner {
     }
 
     pub(crate) fn meta_state(&self) -> Arc<MetaState> {
-        self.publisher.state()
+        self.meta_publisher.state()
     }
 
     /// The replica of `group` on this node.
@@ -140,18 +140,22 @@ impl GroupsInner {
     ) -> BoxFuture<'_, Result<Arc<GroupReplica>, StartError>> {
         Box::pin(async move {
             let (state, member) = self.load_state(group, record)?;
-            let live = LiveHeader::new();
+            let live_header = LiveHeader::new();
             let (rules, timing) = match group {
                 GroupId::Meta => (
-                    StateMachine::Meta(Box::new(MetaRules::new(self.publisher.clone()))),
+                    StateMachine::Meta(Box::new(MetaMachine::new(self.meta_publisher.clone()))),
                     ElectionTiming::META,
                 ),
                 GroupId::Partition(PartitionId::REGISTRY) => (
-                    StateMachine::Registry(RegistryRules::new(self.registry_feed.clone())),
+                    StateMachine::Registry(RegistryMachine::new(self.registry_feed.clone())),
                     self.timing(),
                 ),
                 GroupId::Partition(partition) => {
-                    let rules = PartitionRules::new(partition, live.clone(), self.observer.clone());
+                    let rules = PartitionMachine::new(
+                        partition,
+                        live_header.clone(),
+                        self.observer.clone(),
+                    );
                     (StateMachine::Partition(rules), self.timing())
                 }
             };
@@ -159,8 +163,8 @@ impl GroupsInner {
             let options = ReplicaOptions {
                 stores: &self.stores,
                 transport: self.transport.clone(),
-                snapshots: self.snapshots.clone(),
-                rate: self.rate.clone(),
+                snapshots: self.snapshot_permits.clone(),
+                rate: self.transfer_rate.clone(),
                 member,
                 timing,
                 max_proposals: self.config.max_proposals,
@@ -173,8 +177,13 @@ impl GroupsInner {
                 && partition.holds_actors()
             {
                 let db = self.stores.state.clone();
-                let handle =
-                    PartitionReplica::new(partition, self.config.node, replica.clone(), live, db);
+                let handle = PartitionReplica::new(
+                    partition,
+                    self.config.node,
+                    replica.clone(),
+                    live_header,
+                    db,
+                );
                 self.partitions
                     .send_modify(|held| drop(Arc::make_mut(held).insert(partition, handle)));
             }

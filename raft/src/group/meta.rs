@@ -25,12 +25,12 @@ pub struct MetaHandle {
 impl MetaHandle {
     /// Returns a receiver of the meta state, which wakes at each change.
     pub fn watch(&self) -> watch::Receiver<Arc<MetaState>> {
-        self.inner.publisher.watch()
+        self.inner.meta_publisher.watch()
     }
 
     /// The last received state.
     pub fn state(&self) -> Arc<MetaState> {
-        self.inner.publisher.state()
+        self.inner.meta_publisher.state()
     }
 
     /// Whether this node leads the group, so that the state has everything that was committed. On
@@ -69,7 +69,7 @@ impl Groups {
     ///
     /// As [`Groups::apply_meta_update`], or `Storage` if the flush fails.
     pub async fn adopt(&self, update: MetaUpdate) -> Result<MetaLogPosition, FeedError> {
-        let position = self.inner.feed(update)?;
+        let position = self.inner.apply_meta_update(update)?;
         let db = self.inner.stores.state.clone();
         spawn_blocking(move || db.flush())
             .await
@@ -79,13 +79,13 @@ impl Groups {
 
     /// Returns the position that this node has reached in the meta log.
     pub fn meta_position(&self) -> MetaLogPosition {
-        self.inner.publisher.position()
+        self.inner.meta_publisher.position()
     }
 
     /// Returns the changes of the meta log after `after`. Waits up to `wait` for one, and otherwise
     /// returns an empty update.
     pub async fn meta_update(&self, after: MetaLogPosition, wait: Duration) -> MetaUpdate {
-        self.inner.publisher.wait_for_update(after, wait).await
+        self.inner.meta_publisher.wait_for_update(after, wait).await
     }
 
     /// Applies an update of the meta log from another node, and wakes the tasks that watch the
@@ -96,7 +96,7 @@ impl Groups {
     /// `Gap` or `Generation`: the update does not continue what this node has. `Storage`: the
     /// node's copy cannot be written.
     pub fn apply_meta_update(&self, update: MetaUpdate) -> Result<MetaLogPosition, FeedError> {
-        self.inner.feed(update)
+        self.inner.apply_meta_update(update)
     }
 }
 
@@ -124,34 +124,34 @@ impl GroupsInner {
 
     /// Applies an update of the meta state, and saves it for the next start unless a replica of the
     /// group does that.
-    fn feed(&self, update: MetaUpdate) -> Result<MetaLogPosition, FeedError> {
+    fn apply_meta_update(&self, update: MetaUpdate) -> Result<MetaLogPosition, FeedError> {
         let mut copy = self.meta_copy.lock();
-        let Some(fed) = self.publisher.feed(update)? else {
-            return Ok(self.publisher.position());
+        let Some(applied) = self.meta_publisher.apply_update(update)? else {
+            return Ok(self.meta_publisher.position());
         };
 
         let db = &self.stores.state;
-        let index = fed.position.index;
-        match fed.dirty {
-            Some(dirty) if copy.is_at(fed.before.index) => {
-                copy.write_changes(&**db, &fed.state, &dirty, index)?
+        let index = applied.position.index;
+        match applied.dirty {
+            Some(dirty) if copy.is_at(applied.before.index) => {
+                copy.write_changes(&**db, &applied.state, &dirty, index)?
             }
             // The copy is out of date, because a replica has saved the state meanwhile.
             Some(_) if self.replica(GroupId::Meta).is_some() => {}
-            Some(_) | None => copy.replace(db, &self.stores.row_prefixes, &fed.state, index)?,
+            Some(_) | None => copy.replace(db, &self.stores.row_prefixes, &applied.state, index)?,
         }
-        Ok(fed.position)
+        Ok(applied.position)
     }
 
     /// Saves the meta state for the next start. Called before the replica that has saved it so far
     /// is dropped.
     pub(crate) fn save_meta_copy(&self) -> Result<(), Error> {
         let mut copy = self.meta_copy.lock();
-        let index = self.publisher.position().index;
+        let index = self.meta_publisher.position().index;
         copy.replace(
             &self.stores.state,
             &self.stores.row_prefixes,
-            &self.publisher.state(),
+            &self.meta_publisher.state(),
             index,
         )
     }

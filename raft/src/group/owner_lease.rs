@@ -52,7 +52,7 @@ const CLOCK_ATTEMPTS: usize = 4;
 pub struct LeaseSource {
     pub partition: PartitionId,
     pub replica: Arc<GroupReplica>,
-    pub live: Arc<LiveHeader>,
+    pub live_header: Arc<LiveHeader>,
     /// The highest epoch whose owner resigned.
     resigned: AtomicU64,
     resigned_changed: tokio::sync::Notify,
@@ -63,15 +63,15 @@ impl LeaseSource {
     pub fn new(
         partition: PartitionId,
         replica: Arc<GroupReplica>,
-        live: Arc<LiveHeader>,
+        live_header: Arc<LiveHeader>,
     ) -> Arc<Self> {
         Arc::new(Self {
             partition,
             replica,
-            live,
+            live_header,
             resigned: AtomicU64::new(0),
             resigned_changed: tokio::sync::Notify::new(),
-            suspend_detector: Mutex::new(SuspendDetector::new(sleep_time())),
+            suspend_detector: Mutex::new(SuspendDetector::new(time_suspended())),
         })
     }
 }
@@ -136,7 +136,7 @@ impl OwnerLease {
                 if self.source.suspend_detector.lock().accepts_ack(
                     acked,
                     TokioInstant::now(),
-                    sleep_time(),
+                    time_suspended(),
                 ) =>
             {
                 QuorumContact::Acknowledged {
@@ -183,13 +183,13 @@ impl OwnerLease {
         self.inputs_for_term(leads.then_some(metrics.current_term))
     }
 
-    /// Collects the inputs of the lease rule. `leads` is the term in which this replica leads, if
+    /// Collects the inputs of the lease rule. `leader_term` is the term in which this replica leads, if
     /// any.
-    fn inputs_for_term(&self, leads: Option<u64>) -> LeaseInputs {
+    fn inputs_for_term(&self, leader_term: Option<u64>) -> LeaseInputs {
         LeaseInputs {
-            leader_term: leads,
+            leader_term: leader_term,
             given_up_term: self.source.replica.last_stopped_term(),
-            epoch: self.source.live.epoch(),
+            epoch: self.source.live_header.epoch(),
             resigned: Epoch(self.source.resigned.load(Ordering::Acquire)),
         }
     }
@@ -205,13 +205,13 @@ impl OwnerLease {
 
     /// Resolves when the lease has ended for good, not when it has only lapsed.
     pub async fn ended(&self) {
-        let mut ownership = self.source.live.watch();
+        let mut ownership = self.source.live_header.watch();
         let mut stopped_term = self.source.replica.watch_stopped_term();
         let mut server = self.source.replica.raft.server_metrics();
 
         loop {
             let resigned = self.source.resigned_changed.notified();
-            let leads = {
+            let leader_term = {
                 // Read the receiver that is waited for below: another one may not have the latest
                 // value yet.
                 let server = server.borrow_watched();
@@ -220,7 +220,7 @@ impl OwnerLease {
                     .is_leader()
                     .then_some(server.vote.leader_id.term)
             };
-            if self.terms.is_over(&self.inputs_for_term(leads)) {
+            if self.terms.is_over(&self.inputs_for_term(leader_term)) {
                 return;
             }
 
@@ -265,7 +265,7 @@ impl SuspendDetector {
 /// Returns how far the boot clock is ahead of the monotonic one. A reading that was interrupted in
 /// the middle is repeated; if all were, the last one is used. At worst it reports a sleep that did
 /// not happen.
-fn sleep_time() -> Duration {
+fn time_suspended() -> Duration {
     let read = |clock| {
         let time = clock_gettime(clock);
         let secs = u64::try_from(time.tv_sec).unwrap_or(0);
@@ -310,7 +310,7 @@ mod tests {
 
     #[test]
     fn the_clocks_of_this_machine_are_read_together() {
-        assert!(sleep_time().abs_diff(sleep_time()) < MAX_CLOCK_JITTER);
+        assert!(time_suspended().abs_diff(time_suspended()) < MAX_CLOCK_JITTER);
     }
 }
 

@@ -167,7 +167,7 @@ impl PartitionReplica {
 
     /// The splits that this replica has applied, or comes from.
     pub fn lineage(&self) -> Arc<PartitionLineage> {
-        self.source.live.lineage()
+        self.source.live_header.lineage()
     }
 
     /// The keys that this replica has. `map` is any map of the cluster.
@@ -227,19 +227,19 @@ impl PartitionReplica {
         PartitionReader::new(
             self.db.clone(),
             self.source.replica.state.clone(),
-            self.source.live.clone(),
+            self.source.live_header.clone(),
         )
     }
 
     /// The hold of the latest restore.
     pub fn hold(&self) -> Arc<RestoreHold> {
-        self.source.live.hold()
+        self.source.live_header.hold()
     }
 
     /// An upper bound on the revisions of all applied entries.
     pub fn highest_revision(&self) -> u64 {
         self.applied_index()
-            .saturating_add(self.source.live.revision_offset())
+            .saturating_add(self.source.live_header.revision_offset())
     }
 
     /// Index of the last applied entry; 0 before the first one.

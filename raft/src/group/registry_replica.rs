@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_machine::registry::{LARGE_ROWS, RegistryCommand, RegistryResponse};
+use callboard_machine::registry::{LARGE_ROWS_FIRST_BYTE, RegistryCommand, RegistryResponse};
 use callboard_storage::codec::StoredValue;
 use callboard_storage::{Error, StateDb, StateTable, keyspace};
 use callboard_types::{GroupId, NodeId, PartitionId};
@@ -183,7 +183,10 @@ impl RegistryReplica {
             });
         }
 
-        let range = (from.unwrap_or_default(), Some([LARGE_ROWS].as_slice()));
+        let range = (
+            from.unwrap_or_default(),
+            Some([LARGE_ROWS_FIRST_BYTE].as_slice()),
+        );
         loop {
             let row_prefix = self.row_prefix();
             let copy = copy_rows(&*self.db, row_prefix, self.applied_index(), range, limit)?;

@@ -85,7 +85,7 @@ pub struct NodeStores {
     pub log: LogShared,
     pub state: Arc<dyn StateDb>,
     pub row_prefixes: Arc<RowPrefixes>,
-    pub changes: Arc<ChangeRing>,
+    pub change_ring: Arc<ChangeRing>,
     pub gate: Arc<ProposalGate>,
 }
 
@@ -97,7 +97,7 @@ pub struct GroupReplica {
     pub log: LogStore,
     pub state: Arc<GroupState>,
     pub timing: ElectionTiming,
-    pub incoming: IncomingSnapshot,
+    pub incoming_snapshot: IncomingSnapshot,
     /// The other replicas that this one brings up to date.
     pub transfers: Arc<StateTransfers>,
     /// The lock that serialises changes of the group's membership.
@@ -123,8 +123,8 @@ pub struct GroupReplica {
     /// When this replica last heard from its leader.
     last_leader_contact: Mutex<tokio::time::Instant>,
     /// The last entry that this replica had confirmed and then lost.
-    lost: Mutex<Option<LogId>>,
-    /// Whether the warning about refusing votes because of `lost` has been logged.
+    last_lost: Mutex<Option<LogId>>,
+    /// Whether the warning about refusing votes because of `last_lost` has been logged.
     has_logged_refusal: AtomicBool,
     /// Whether a leader lacks entries that this replica knows to be committed.
     has_dropped_entries: AtomicBool,
@@ -212,7 +212,7 @@ impl GroupReplica {
             promise: promise.clone(),
         };
         if let GroupId::Partition(partition) = group {
-            machine.capture_into(ChangeTap::new(stores.changes.clone(), partition));
+            machine.capture_into(ChangeTap::new(stores.change_ring.clone(), partition));
         }
         let raft = Raft::new(state.replica, config, network, log.clone(), machine).await;
         let raft = raft.map_err(|error| state.start_error(error))?;
@@ -229,7 +229,7 @@ impl GroupReplica {
             log,
             state,
             timing,
-            incoming: IncomingSnapshot::new(group, staging),
+            incoming_snapshot: IncomingSnapshot::new(group, staging),
             transfers,
             membership_lock: Arc::default(),
             growth: Mutex::default(),
@@ -244,24 +244,24 @@ impl GroupReplica {
             former_lease,
             is_leaving: AtomicBool::new(false),
             last_leader_contact: Mutex::new(tokio::time::Instant::now()),
-            lost: Mutex::new(lost),
+            last_lost: Mutex::new(lost),
             has_logged_refusal: AtomicBool::new(false),
             has_dropped_entries,
         })
     }
 
     /// Whether the replica must not campaign, because it has just started or has lost entries.
-    pub fn is_bound(&self) -> bool {
+    pub fn must_not_campaign(&self) -> bool {
         self.refuses_vote(self.state.replica, self.log.last())
     }
 
-    /// Whether the replica gives no vote to `candidate`, whose last entry is `last`.
-    pub fn refuses_vote(&self, candidate: u64, last: Option<LogId>) -> bool {
-        let lost = *self.lost.lock();
+    /// Whether the replica gives no vote to `candidate`, whose last entry is `candidate_last`.
+    pub fn refuses_vote(&self, candidate: u64, candidate_last: Option<LogId>) -> bool {
+        let lost = *self.last_lost.lock();
         let is_bound = self
             .former_leader()
             .is_some_and(|leader| leader != candidate);
-        is_bound || (self.log.last() < lost && last < lost)
+        is_bound || (self.log.last() < lost && candidate_last < lost)
     }
 
     /// Returns the leader whose lease this replica may have acknowledged before it started, as long
@@ -274,19 +274,19 @@ impl GroupReplica {
 
     /// Whether the replica has lost entries that it had confirmed. It may have them again by now.
     pub fn has_lost_entries(&self) -> bool {
-        self.lost.lock().is_some()
+        self.last_lost.lock().is_some()
     }
 
     /// Whether the replica has lost entries, and does not have them again yet.
     pub fn is_missing_entries(&self) -> bool {
-        let lost = *self.lost.lock();
+        let lost = *self.last_lost.lock();
         self.log.last() < lost
     }
 
     /// Logs once that the replica has refused a candidate whose last entry is `last`, if lost
     /// entries are the reason.
     pub fn log_refusal(&self, last: Option<LogId>) {
-        let lost = *self.lost.lock();
+        let lost = *self.last_lost.lock();
         if self.is_missing_entries()
             && last < lost
             && !self.has_logged_refusal.swap(true, Ordering::AcqRel)
@@ -306,7 +306,7 @@ impl GroupReplica {
     /// Whether the replica may accept entries or a snapshot from the leader of `term`, which has
     /// the entries `ids`.
     pub fn may_follow(&self, term: u64, ids: impl Iterator<Item = LogId>) -> bool {
-        if let Some(committed) = self.log.dropped_by(term, ids)
+        if let Some(committed) = self.log.committed_entry_missing_from(term, ids)
             && !self.has_dropped_entries.swap(true, Ordering::AcqRel)
         {
             tracing::error!(
@@ -322,12 +322,12 @@ impl GroupReplica {
 
     /// Detects lost entries, given that this replica has confirmed all entries up to `acknowledged`
     /// to the leader of `term`.
-    pub fn compare_with_leader(&self, term: u64, acknowledged: u64) {
+    pub fn detect_lost_entries(&self, term: u64, acknowledged: u64) {
         if !self.log.has_lost(term, acknowledged) {
             return;
         }
 
-        let mut lost = self.lost.lock();
+        let mut lost = self.last_lost.lock();
         if lost.is_none() {
             tracing::error!(
                 group = %self.group,
@@ -386,7 +386,7 @@ impl GroupReplica {
     /// does nothing.
     pub async fn initialize(&self) -> Result<(), StartError> {
         // The group exists already, and the log has lost even its first membership.
-        let lost = *self.lost.lock();
+        let lost = *self.last_lost.lock();
         if let Some(lost) = lost.filter(|_| self.is_missing_entries()) {
             return Err(StartError::LostEnd {
                 group: self.group,
@@ -632,7 +632,7 @@ impl GroupReplica {
             let has_just_started = self.former_leader().is_some();
             // The only voter may campaign at once, even if its former leader still sends messages.
             self.raft.runtime_config().elect(if is_only_voter {
-                !self.is_bound()
+                !self.must_not_campaign()
             } else {
                 self.may_time_out()
             });
@@ -723,11 +723,11 @@ impl GroupReplica {
             .timing
             .election_min
             .saturating_sub(self.timing.heartbeat);
-        !self.is_bound()
+        !self.must_not_campaign()
             && !self
                 .promise
                 .lock()
-                .ended_within(timeout, tokio::time::Instant::now())
+                .held_within(timeout, tokio::time::Instant::now())
     }
 
     /// Records that a message has come from the leader that this replica follows.
@@ -751,14 +751,14 @@ impl GroupReplica {
         if let Err(error) = self.raft.shutdown().await {
             tracing::error!(group = %self.group, %error, "the Raft core failed while it ended");
         }
-        self.incoming.close().await;
+        self.incoming_snapshot.close().await;
         self.leading.send_replace(false);
     }
 
     /// Stops the replica, and saves its commit index.
     pub async fn shutdown(&self) {
         self.proposal_permits.close();
-        self.incoming.close().await;
+        self.incoming_snapshot.close().await;
         if let Err(error) = self.raft.shutdown().await {
             tracing::error!(group = %self.group, %error, "the Raft core failed while it ended");
         }

@@ -41,13 +41,13 @@ pub async fn receive(inner: &GroupsInner, body: Bytes) -> Result<Bytes, ReceiveE
     let replica = replica.ok_or(ReceiveError::NotHere { group, replica: to })?;
 
     if inner
-        .full
+        .refused_data
         .read()
         .refuses(group, replica.log.last(), &message, body.len() as u64)
     {
         if matches!(message, ReplicaRequest::SnapshotChunk { .. }) {
             // This frees the disk space of the earlier chunks.
-            replica.incoming.close().await;
+            replica.incoming_snapshot.close().await;
         }
         return Err(ReceiveError::Busy(format!(
             "the disk of the replica of {group} is full"
@@ -69,12 +69,12 @@ pub async fn receive(inner: &GroupsInner, body: Bytes) -> Result<Bytes, ReceiveE
 
 /// Responds to a coalesced heartbeat with the groups whose local replicas acknowledge it.
 fn acknowledge(inner: &GroupsInner, beats: &[GroupHeartbeat]) -> Bytes {
-    let follows = |beat: &&GroupHeartbeat| {
+    let try_acknowledge = |beat: &&GroupHeartbeat| {
         inner
             .replica(beat.group)
             .is_some_and(|replica| replica.acknowledge(beat))
     };
-    encode_acknowledged(beats.iter().filter(follows).map(|beat| beat.group))
+    encode_acknowledged(beats.iter().filter(try_acknowledge).map(|beat| beat.group))
 }
 
 async fn handle_request(
@@ -117,7 +117,7 @@ async fn handle_request(
             let current = replica.vote();
             Ok(ReplicaResponse::Received(
                 replica
-                    .incoming
+                    .incoming_snapshot
                     .begin(transfer, vote, meta, current)
                     .await?,
             ))
@@ -128,12 +128,15 @@ async fn handle_request(
             chunk,
         } => Ok(ReplicaResponse::Received(
             replica
-                .incoming
+                .incoming_snapshot
                 .receive_chunk(transfer, sequence, chunk)
                 .await?,
         )),
         ReplicaRequest::SnapshotEnd { transfer, chunks } => Ok(ReplicaResponse::Received(
-            replica.incoming.end(transfer, chunks, replica).await?,
+            replica
+                .incoming_snapshot
+                .end(transfer, chunks, replica)
+                .await?,
         )),
     }
 }
@@ -152,7 +155,7 @@ async fn handle_vote(
     if !replica
         .promise
         .lock()
-        .admits_vote(term, is_transfer, Instant::now())
+        .try_admit_vote(term, is_transfer, Instant::now())
     {
         return Ok(not_granted(replica));
     }
@@ -188,14 +191,14 @@ async fn handle_append(
         .into_iter()
         .chain(request.entries.iter().map(|entry| entry.log_id));
     check_leader(replica, request.vote.leader_id.term, ids)?;
-    replica.compare_with_leader(request.vote.leader_id.term, acknowledged);
+    replica.detect_lost_entries(request.vote.leader_id.term, acknowledged);
 
     let last = request
         .entries
         .last()
         .map(|entry| entry.log_id)
         .or(request.prev_log_id);
-    let is_current = request.leader_commit.is_some() && last >= request.leader_commit;
+    let reaches_leader_commit = request.leader_commit.is_some() && last >= request.leader_commit;
 
     let response = match replica
         .call_core(replica.raft.append_entries(request))
@@ -213,8 +216,8 @@ async fn handle_append(
     };
 
     replica.record_leader_contact();
-    if is_current && response == AppendResponse::Success {
-        replica.incoming.mark_caught_up();
+    if reaches_leader_commit && response == AppendResponse::Success {
+        replica.incoming_snapshot.mark_caught_up();
     }
     Ok(response)
 }

@@ -65,9 +65,9 @@ struct SnapshotTransfer {
     vote: Vote,
     meta: SnapshotMeta,
     /// The number of the chunk that is to be staged next.
-    next: watch::Sender<u64>,
+    next_sequence: watch::Sender<u64>,
     chunks: mpsc::Sender<Bytes>,
-    staged: JoinHandle<Result<StagedRows, Error>>,
+    staging_task: JoinHandle<Result<StagedRows, Error>>,
 }
 
 impl SnapshotTransfer {
@@ -75,7 +75,7 @@ impl SnapshotTransfer {
     async fn abort(self) {
         drop(self.chunks);
         // It ends with an error, since the snapshot is not complete.
-        drop(self.staged.await);
+        drop(self.staging_task.await);
     }
 }
 
@@ -122,14 +122,15 @@ impl IncomingSnapshot {
             permit.map_err(|_| self.busy("this node receives as many as it takes at once"))?;
 
         let (chunks, queue) = mpsc::channel(QUEUE_CAPACITY);
-        let staged = tokio::spawn(stage(self.staging.clone(), meta.last_log_id, queue, permit));
+        let staging_task =
+            tokio::spawn(stage(self.staging.clone(), meta.last_log_id, queue, permit));
         *slot = Some(SnapshotTransfer {
             id,
             vote,
             meta,
-            next: watch::Sender::new(0),
+            next_sequence: watch::Sender::new(0),
             chunks,
-            staged,
+            staging_task,
         });
 
         Ok(if self.is_catching_up.load(Ordering::Relaxed) {
@@ -156,7 +157,7 @@ impl IncomingSnapshot {
             .as_ref()
             .filter(has_id)
             .ok_or_else(unknown)?
-            .next
+            .next_sequence
             .subscribe();
         let is_due = async { next.wait_for(|next| *next >= sequence).await.is_ok() };
         if tokio::time::timeout(IDLE_TIMEOUT, is_due).await != Ok(true) {
@@ -165,16 +166,16 @@ impl IncomingSnapshot {
 
         let mut slot = self.transfer.lock().await;
         let transfer = slot.as_ref().filter(has_id).ok_or_else(unknown)?;
-        if *transfer.next.borrow() > sequence {
+        if *transfer.next_sequence.borrow() > sequence {
             return Ok(SnapshotReceipt::Continue);
         }
 
         if transfer.chunks.send(chunk).await.is_ok() {
-            transfer.next.send_modify(|next| *next += 1);
+            transfer.next_sequence.send_modify(|next| *next += 1);
             self.is_catching_up.store(true, Ordering::Relaxed);
             return Ok(SnapshotReceipt::Continue);
         }
-        Err(self.staging_error(slot.take().ok_or_else(unknown)?.staged.await))
+        Err(self.staging_error(slot.take().ok_or_else(unknown)?.staging_task.await))
     }
 
     /// Completes a transfer. Raft installs the staged rows, or refuses them because of a later
@@ -196,7 +197,7 @@ impl IncomingSnapshot {
 
         if slot
             .as_ref()
-            .is_none_or(|transfer| transfer.id != id || *transfer.next.borrow() != chunks)
+            .is_none_or(|transfer| transfer.id != id || *transfer.next_sequence.borrow() != chunks)
         {
             return Err(self.busy("no such transfer"));
         }
@@ -205,7 +206,7 @@ impl IncomingSnapshot {
         };
 
         drop(transfer.chunks);
-        let staged = match transfer.staged.await {
+        let staged = match transfer.staging_task.await {
             Ok(Ok(staged)) => staged,
             failure => return Err(self.staging_error(failure)),
         };

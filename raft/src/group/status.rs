@@ -121,7 +121,7 @@ impl GroupStatus {
 impl GroupReplica {
     /// Returns what this replica currently knows of its group.
     pub fn status(&self) -> GroupStatus {
-        let restricted = self.is_bound();
+        let restricted = self.must_not_campaign();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = &metrics.membership_config;
@@ -143,11 +143,12 @@ impl GroupReplica {
             .flatten()
             .filter(|(replica, _)| is_peer(replica));
         let expected = self.growth.lock().expected_index(metrics.current_term);
-        let coalesced = self
+        let coalesced_age = self
             .coalesced_ack(metrics.current_term)
             .filter(|_| leads)
             .map(|sent| sent.elapsed());
-        let latest_ack_age = |age: Duration| coalesced.map_or(age, |coalesced| coalesced.min(age));
+        let latest_ack_age =
+            |age: Duration| coalesced_age.map_or(age, |coalesced_age| coalesced_age.min(age));
 
         // openraft counts the entries that a witness skips as applied.
         let applied = if self.state.is_witness() {

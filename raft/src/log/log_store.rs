@@ -197,7 +197,11 @@ impl LogStore {
     ///  `ids` are
     /// entries of that leader. A leader that is already replaced may lack committed entries, and
     /// Raft refuses it.
-    pub fn dropped_by(&self, term: u64, mut ids: impl Iterator<Item = LogId>) -> Option<LogId> {
+    pub fn committed_entry_missing_from(
+        &self,
+        term: u64,
+        mut ids: impl Iterator<Item = LogId>,
+    ) -> Option<LogId> {
         let known_committed = self
             .shared
             .db
@@ -208,9 +212,9 @@ impl LogStore {
 
         let tail = self.tail.lock();
         let committed = known_committed.max(tail.committed)?;
-        let is_current = term >= log_term(&committed)
+        let is_current_leader = term >= log_term(&committed)
             && tail.vote.is_none_or(|vote| term >= vote.leader_id.term);
-        (is_current && ids.any(|id| contradicts(id, committed))).then_some(committed)
+        (is_current_leader && ids.any(|id| contradicts(id, committed))).then_some(committed)
     }
 
     /// Whether the mark on disk says that a leader has lacked committed entries of this log.

@@ -32,10 +32,10 @@ pub struct MarkedLog {
     groups: Mutex<BTreeMap<GroupId, MarkedEnd>>,
     /// Entries that were committed since the last commit of the log. The next one writes them into
     /// the marks.
-    committed: Mutex<BTreeMap<GroupId, LogId>>,
+    pending_committed: Mutex<BTreeMap<GroupId, LogId>>,
     /// Groups whose leaders lack committed entries. The next commit writes that into the marks, and
     /// syncs them.
-    dropped: Mutex<BTreeSet<GroupId>>,
+    pending_dropped: Mutex<BTreeSet<GroupId>>,
     /// Groups that have started without the end of their only log.
     truncated: Mutex<BTreeSet<GroupId>>,
 }
@@ -49,7 +49,7 @@ impl MarkedLog {
         let stored = marks.read_marks()?;
 
         let mut groups = BTreeMap::new();
-        let mut votes = Vec::new();
+        let mut restored_votes = Vec::new();
         for &group in held {
             let last = log
                 .last(group)?
@@ -69,7 +69,7 @@ impl MarkedLog {
                 MarkedEnd::from_stored(last.max(read_purged(&*log, group)?), vote, mark);
             if let Some(lost) = marked_end.mark.vote.filter(|marked| Some(*marked) != vote) {
                 tracing::warn!(%group, "the log has lost a vote, and gets it back from its mark");
-                votes.push((
+                restored_votes.push((
                     group,
                     LogWrite::SetSlot {
                         slot: LogSlot::Vote,
@@ -80,16 +80,16 @@ impl MarkedLog {
             groups.insert(group, marked_end);
         }
 
-        if !votes.is_empty() {
-            log.commit(&votes)?;
+        if !restored_votes.is_empty() {
+            log.commit(&restored_votes)?;
         }
 
         let marked = Self {
             log,
             marks,
             groups: Mutex::new(groups.clone()),
-            committed: Mutex::default(),
-            dropped: Mutex::default(),
+            pending_committed: Mutex::default(),
+            pending_dropped: Mutex::default(),
             truncated: Mutex::default(),
         };
 
@@ -110,12 +110,12 @@ impl MarkedLog {
 
     /// Records that the log of `group` is committed up to `id`. Writes nothing.
     pub fn record_committed(&self, group: GroupId, id: LogId) {
-        self.committed.lock().insert(group, id);
+        self.pending_committed.lock().insert(group, id);
     }
 
     /// Records that the leader of `group` lacks committed entries of this log. Writes nothing.
     pub fn record_dropped(&self, group: GroupId) {
-        self.dropped.lock().insert(group);
+        self.pending_dropped.lock().insert(group);
     }
 
     /// Records that `group` continues without the end of its log, which no other voter has. Writes
@@ -221,7 +221,7 @@ fn read_purged(log: &dyn LogDb, group: GroupId) -> Result<Option<LogId>, Error> 
 impl LogDb for MarkedLog {
     fn commit(&self, writes: &[(GroupId, LogWrite)]) -> Result<(), Error> {
         let mut after: BTreeMap<GroupId, MarkedEnd> = BTreeMap::new();
-        let committed = std::mem::take(&mut *self.committed.lock());
+        let committed = std::mem::take(&mut *self.pending_committed.lock());
         for (group, id) in committed {
             let mut marked = self.marked_end(group);
             marked.mark.committed = marked.mark.committed.max(Some(id));
@@ -247,7 +247,7 @@ impl LogDb for MarkedLog {
             }
         }
 
-        let dropped = std::mem::take(&mut *self.dropped.lock());
+        let dropped = std::mem::take(&mut *self.pending_dropped.lock());
         for &group in &dropped {
             let marked = after.entry(group).or_insert_with(|| self.marked_end(group));
             // A replica that has left the node meanwhile has no mark, and gets none.

@@ -63,7 +63,7 @@ pub struct LogTail {
     /// The bytes appended since the last checkpoint.
     bytes_since_checkpoint: u64,
     /// Every entry below this index is on disk.
-    synced: u64,
+    synced_below: u64,
     /// A counter that rises with each truncation, so that the results of earlier reads and writes
     /// are not used for entries that were appended after it.
     generation: u64,
@@ -92,7 +92,7 @@ impl LogTail {
             bytes: 0,
             checkpoints: VecDeque::new(),
             bytes_since_checkpoint: 0,
-            synced: last.map_or(0, |id| id.index + 1),
+            synced_below: last.map_or(0, |id| id.index + 1),
             generation: 0,
             first: first.max(next_index(purged)),
             last: last.max(purged),
@@ -160,7 +160,7 @@ impl LogTail {
         if self.first >= next_index(self.last) {
             // An empty log begins at its first entry.
             self.first = index;
-            self.synced = index;
+            self.synced_below = index;
         } else {
             assert_eq!(index, next_index(self.last), "the log has no gaps");
         }
@@ -181,7 +181,7 @@ impl LogTail {
     /// `generation`.
     pub fn mark_synced(&mut self, upto: u64, generation: u64) {
         if generation == self.generation {
-            self.synced = self.synced.max(upto);
+            self.synced_below = self.synced_below.max(upto);
             self.evict();
         }
     }
@@ -193,7 +193,7 @@ impl LogTail {
             && self
                 .entries
                 .front()
-                .is_some_and(|(entry, _)| entry.log_id.index < self.synced)
+                .is_some_and(|(entry, _)| entry.log_id.index < self.synced_below)
         {
             self.pop_front();
         }
@@ -227,7 +227,7 @@ impl LogTail {
             self.checkpoints.pop_back();
         }
 
-        self.synced = self.synced.min(end);
+        self.synced_below = self.synced_below.min(end);
         if end < next_index(self.last) {
             self.last = keep.max(self.purged);
         }
@@ -254,7 +254,7 @@ impl LogTail {
         self.first = self.first.max(next_index(self.purged));
         if self.last.is_none_or(|last| last.index < upto.index) {
             self.last = Some(upto);
-            self.synced = upto.index + 1;
+            self.synced_below = upto.index + 1;
         }
     }
 

@@ -114,7 +114,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         // A candidate has voted for itself. Without the responses of others, that vote elects no
         // leader.
-        if !self.link.network.promise.lock().admits_vote(
+        if !self.link.network.promise.lock().try_admit_vote(
             request.vote.leader_id.term,
             request.leadership_transfer,
             tokio::time::Instant::now(),

@@ -176,11 +176,13 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
     /// has ended.
     async fn next_outcome(&mut self) -> Option<AppendOutcome> {
         loop {
-            let in_flight = self.sent.back().map(|sent| sent.last);
-            let has_capacity = in_flight.is_none()
+            let last_in_flight = self.sent.back().map(|sent| sent.last);
+            let has_capacity = last_in_flight.is_none()
                 || (self.progress.window.is_open() && !self.progress.has_failed);
             let can_send = self.accepts_appends && has_capacity;
-            let not_before = in_flight.and(self.spaced_until).max(self.throttled_until);
+            let not_before = last_in_flight
+                .and(self.spaced_until)
+                .max(self.throttled_until);
 
             tokio::select! {
                 biased;
@@ -189,7 +191,7 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
                         return Some(outcome);
                     }
                 }
-                append = self.source.next(not_before, in_flight), if can_send => match append {
+                append = self.source.next(not_before, last_in_flight), if can_send => match append {
                     Some(append) => self.send(append),
                     None => self.accepts_appends = false,
                 },
@@ -225,9 +227,9 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
 
         let bytes = message.len();
         self.progress.window.on_sent(bytes);
-        let in_flight = self.progress.window.bytes();
-        let timeout = APPEND_TIMEOUT + transmission_time(in_flight);
-        let lane = if in_flight > BULK_THRESHOLD_BYTES {
+        let bytes_in_flight = self.progress.window.bytes();
+        let timeout = APPEND_TIMEOUT + transmission_time(bytes_in_flight);
+        let lane = if bytes_in_flight > BULK_THRESHOLD_BYTES {
             RaftLane::Bulk
         } else {
             RaftLane::Raft

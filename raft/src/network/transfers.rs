@@ -88,7 +88,7 @@ struct StateTransfer {
     pin: TransferPin,
     last_progress_at: Instant,
     /// The cause to report if another snapshot is needed. `None` if there has been no snapshot yet.
-    next_cause: Option<RestartCause>,
+    next_restart_cause: Option<RestartCause>,
     restarts: Option<(u32, RestartCause)>,
 }
 
@@ -136,7 +136,9 @@ impl StateTransfers {
         self.update(key, now, |transfer| {
             transfer.stage = Some(StageProgress::new(TransferStage::Snapshot, 0, bytes, now));
 
-            let previous_cause = transfer.next_cause.replace(RestartCause::Interrupted);
+            let previous_cause = transfer
+                .next_restart_cause
+                .replace(RestartCause::Interrupted);
             if let Some(cause) = previous_cause.or(replaced) {
                 let before = transfer.restarts.map_or(0, |(count, _)| count);
                 transfer.restarts = Some((before.saturating_add(1), cause));
@@ -175,7 +177,9 @@ impl StateTransfers {
         }
 
         self.update(key, now, |transfer| {
-            transfer.next_cause = transfer.next_cause.and(Some(RestartCause::LogPurged));
+            transfer.next_restart_cause = transfer
+                .next_restart_cause
+                .and(Some(RestartCause::LogPurged));
             transfer.stage = Some(match transfer.stage {
                 Some(stage) if stage.stage == TransferStage::Log && stage.reached <= index => {
                     StageProgress {
@@ -202,7 +206,7 @@ impl StateTransfers {
             .running
             .lock()
             .get_mut(&key)
-            .filter(|transfer| transfer.next_cause.is_none())
+            .filter(|transfer| transfer.next_restart_cause.is_none())
         {
             transfer.pin = TransferPin::Released;
         }
@@ -243,7 +247,7 @@ impl StateTransfers {
         let transfer = running.get(&key)?;
         let stage = transfer.stage?;
 
-        let is_reported = transfer.next_cause.is_some()
+        let is_reported = transfer.next_restart_cause.is_some()
             || transfer.last_progress_at >= stage.began + MIN_REPORTED_DURATION;
         is_reported.then(|| TransferProgress {
             stage: stage.stage,
@@ -269,7 +273,7 @@ impl StateTransfers {
             stage: None,
             pin: TransferPin::Released,
             last_progress_at: now,
-            next_cause: None,
+            next_restart_cause: None,
             restarts: None,
         });
         transfer.last_progress_at = now;
@@ -285,7 +289,7 @@ impl StateTransfer {
         }
 
         self.pin = TransferPin::Released;
-        self.next_cause = Some(RestartCause::LogPurged);
+        self.next_restart_cause = Some(RestartCause::LogPurged);
         Err(LogOutgrown)
     }
 }

@@ -55,7 +55,7 @@ impl ChangeRing {
     /// is no lease.
     pub async fn free_after_leases(&self) {
         loop {
-            match self.free_if_ended() {
+            match self.free_if_expired() {
                 Some(until) => tokio::time::sleep_until(until).await,
                 None => self.renewed.notified().await,
             }
@@ -63,7 +63,7 @@ impl ChangeRing {
     }
 
     /// Frees the changes if the lease has ended, and otherwise returns when it will.
-    fn free_if_ended(&self) -> Option<Instant> {
+    fn free_if_expired(&self) -> Option<Instant> {
         let mut buffer = self.buffer.lock();
         if buffer
             .take_if(|(until, _)| *until <= Instant::now())

@@ -15,7 +15,7 @@ use callboard_types::GroupId;
 
 use super::group_state::GroupState;
 use super::partition_tables::{PartitionHeader, PartitionTables};
-use super::state_machine::PartitionRules;
+use super::state_machine::PartitionMachine;
 use super::write_batch::WriteBatch;
 use crate::convert::{ReplicaPrefixes, ReplicaRecord, Storable};
 use crate::type_config::{LogId, StoredMembership, log_id};
@@ -25,7 +25,7 @@ use crate::type_config::{LogId, StoredMembership, log_id};
 pub fn write(
     rows: &mut WriteBatch,
     state: &GroupState,
-    parent: &PartitionRules,
+    parent: &PartitionMachine,
     membership: &StoredMembership,
     id: LogId,
     split: &SplitCommand,

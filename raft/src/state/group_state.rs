@@ -81,7 +81,7 @@ pub struct GroupState {
     applied: Mutex<AppliedState>,
     durable: Mutex<AppliedState>,
     /// Whether this node still holds the replica, so that its record may be written.
-    held: Mutex<bool>,
+    is_held: Mutex<bool>,
     /// Whether a read has found corrupt data. openraft passes on only the text of an error.
     found_corruption: AtomicBool,
     /// Whether the replica has stopped applying writes. See [`GroupState::become_witness`].
@@ -107,7 +107,7 @@ impl GroupState {
             system_prefix: AtomicU64::new(prefixes.system),
             applied: Mutex::new(applied),
             durable,
-            held: Mutex::new(true),
+            is_held: Mutex::new(true),
             found_corruption,
             is_witness: AtomicBool::new(false),
             skipped: Mutex::default(),
@@ -152,13 +152,13 @@ impl GroupState {
 
     /// Writes the replica's record, unless the replica was dropped.
     pub fn while_held(&self, write: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
-        let held = self.held.lock();
+        let held = self.is_held.lock();
         if *held { write() } else { Err(Error::Stopped) }
     }
 
     /// Writes the last record of the replica; nothing overwrites it afterwards.
     pub fn leave(&self, write: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
-        let mut held = self.held.lock();
+        let mut held = self.is_held.lock();
         *held = false;
         write()
     }

@@ -18,8 +18,8 @@ use super::shared_rows;
 pub fn find(view: &dyn StateView, limit: u64) -> Result<Vec<(ActorKey, u64)>, Error> {
     let holds_actors =
         |(group, _): &(GroupId, _)| matches!(group, GroupId::Partition(id) if id.holds_actors());
-    let users = shared_rows::users(view)?.into_iter().filter(holds_actors);
-    let prefixes: BTreeSet<u64> = users.map(|(_, record)| record.prefixes.data).collect();
+    let replicas = shared_rows::users(view)?.into_iter().filter(holds_actors);
+    let prefixes: BTreeSet<u64> = replicas.map(|(_, record)| record.prefixes.data).collect();
     search(
         view,
         prefixes.into_iter().map(keyspace::prefix_range).collect(),

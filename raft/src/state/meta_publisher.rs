@@ -45,8 +45,8 @@ struct KnownMeta {
     /// The log index, command and encoded size of each recent command.
     tail: VecDeque<(u64, Arc<MetaCommand>, usize)>,
     /// The tail begins after this index.
-    from: u64,
-    bytes: usize,
+    tail_after: u64,
+    tail_bytes: usize,
 }
 
 impl KnownMeta {
@@ -60,15 +60,15 @@ impl KnownMeta {
     /// Appends a command to the tail, and evicts the oldest ones beyond its limits.
     fn push(&mut self, index: u64, command: Arc<MetaCommand>) {
         let bytes = command.encode().len();
-        self.bytes += bytes;
+        self.tail_bytes += bytes;
         self.tail.push_back((index, command, bytes));
 
-        while self.tail.len() > TAIL_COMMANDS || self.bytes > TAIL_BYTES {
+        while self.tail.len() > TAIL_COMMANDS || self.tail_bytes > TAIL_BYTES {
             let Some((index, _, bytes)) = self.tail.pop_front() else {
                 return;
             };
-            self.bytes -= bytes;
-            self.from = index;
+            self.tail_bytes -= bytes;
+            self.tail_after = index;
         }
     }
 
@@ -77,7 +77,7 @@ impl KnownMeta {
         *self = Self {
             state,
             index,
-            from: index,
+            tail_after: index,
             ..Self::default()
         };
     }
@@ -88,7 +88,8 @@ impl KnownMeta {
         if after >= position {
             return None;
         }
-        if after.recovery_generation < position.recovery_generation || after.index < self.from {
+        if after.recovery_generation < position.recovery_generation || after.index < self.tail_after
+        {
             return Some(MetaUpdate::Snapshot {
                 index: self.index,
                 rows: self.state.rows().collect(),
@@ -184,7 +185,7 @@ impl MetaPublisher {
     }
 
     /// Applies an update from another node. Returns `None` if it contains nothing new.
-    pub fn feed(&self, update: MetaUpdate) -> Result<Option<MetaChange>, FeedError> {
+    pub fn apply_update(&self, update: MetaUpdate) -> Result<Option<MetaChange>, FeedError> {
         let mut current = self.current.lock();
         let before = current.position();
 

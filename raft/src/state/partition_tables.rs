@@ -26,14 +26,14 @@ use crate::convert::{ClockRecord, DroppedCount, ReplicaPrefixes, Storable};
 /// The number of log entries in one generation of last-write records. Only the current and the
 /// previous generation are kept, which bounds their number. A node repeats a write only within
 /// seconds.
-const WRITE_GENERATION: u64 = 1 << 20;
+const ENTRIES_PER_GENERATION: u64 = 1 << 20;
 
 /// The singleton rows of a partition, decoded.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PartitionHeader {
     pub ownership: Option<PartitionOwnership>,
     pub clock: Timestamp,
-    pub dropped: u64,
+    pub dropped_firings: u64,
     pub revision_offset: u64,
     pub hold: Arc<RestoreHold>,
     pub lineage: Arc<PartitionLineage>,
@@ -65,7 +65,7 @@ impl PartitionHeader {
             ownership,
             revision_offset: offset.map_or(0, |offset| offset.revision),
             clock: clock.map_or(Timestamp::default(), |clock| clock.0),
-            dropped: dropped.map_or(0, |count| count.0),
+            dropped_firings: dropped.map_or(0, |count| count.0),
         })
     }
 }
@@ -83,8 +83,8 @@ impl PartitionTables<'_> {
     /// At the first log entry of a generation, deletes the last writes from before the previous
     /// generation. They are too old to be repeated.
     pub fn forget_old_writes(&mut self) -> Result<(), Error> {
-        let generation = self.index / WRITE_GENERATION;
-        if !self.index.is_multiple_of(WRITE_GENERATION) || generation < 2 {
+        let generation = self.index / ENTRIES_PER_GENERATION;
+        if !self.index.is_multiple_of(ENTRIES_PER_GENERATION) || generation < 2 {
             return Ok(());
         }
 
@@ -95,7 +95,7 @@ impl PartitionTables<'_> {
 
     /// Returns the keys at which the last write of an actor may be, the newest first.
     fn last_write_keys(&self, actor: &ActorKey) -> impl Iterator<Item = Bytes> + use<> {
-        let newest = self.index / WRITE_GENERATION;
+        let newest = self.index / ENTRIES_PER_GENERATION;
         let generations = [Some(newest), newest.checked_sub(1)];
         let row_prefix = self.prefixes.system;
         let actor = actor.clone();
@@ -107,7 +107,7 @@ impl PartitionTables<'_> {
     }
 
     fn set_dropped_count(&mut self, dropped: u64) {
-        self.header.dropped = dropped;
+        self.header.dropped_firings = dropped;
         let key = keyspace::counter(self.prefixes.system, RowCounter::DroppedFirings);
         self.rows
             .put(StateTable::System, key, DroppedCount(dropped).encode());
@@ -263,7 +263,7 @@ impl PartitionRows for PartitionTables<'_> {
 
     fn delete_state_range(&mut self, actor: &ActorKey, keys: Range<String>) -> Result<(), Error> {
         self.rows
-            .delete_values(keyspace::actor_keys_range(self.prefixes.data, actor, &keys))
+            .delete_shard_range(keyspace::actor_keys_range(self.prefixes.data, actor, &keys))
     }
 
     fn reminder(&self, actor: &ActorKey, name: &str) -> Result<Option<StoredReminder>, Error> {
@@ -334,7 +334,11 @@ impl PartitionRows for PartitionTables<'_> {
     }
 
     fn set_last_write(&mut self, actor: &ActorKey, write: LastWrite) -> Result<(), Error> {
-        let key = keyspace::last_write(self.prefixes.system, self.index / WRITE_GENERATION, actor);
+        let key = keyspace::last_write(
+            self.prefixes.system,
+            self.index / ENTRIES_PER_GENERATION,
+            actor,
+        );
         self.rows.put(StateTable::System, key, write.encode());
         Ok(())
     }
@@ -346,7 +350,7 @@ impl PartitionRows for PartitionTables<'_> {
     }
 
     fn dropped_len(&self) -> Result<u64, Error> {
-        Ok(self.header.dropped)
+        Ok(self.header.dropped_firings)
     }
 
     fn push_dropped(
@@ -357,22 +361,22 @@ impl PartitionRows for PartitionTables<'_> {
     ) -> Result<(), Error> {
         self.rows.put(
             StateTable::System,
-            keyspace::dropped(self.prefixes.system, index, position),
+            keyspace::dropped_firing(self.prefixes.system, index, position),
             firing.encode(),
         );
-        self.set_dropped_count(self.header.dropped + 1);
+        self.set_dropped_count(self.header.dropped_firings + 1);
         Ok(())
     }
 
     fn pop_oldest_dropped(&mut self) -> Result<(), Error> {
         let oldest = self.rows.scan(
             StateTable::System,
-            keyspace::dropped_range(self.prefixes.system),
+            keyspace::dropped_firings_range(self.prefixes.system),
             1,
         )?;
         if let Some((key, _)) = oldest.into_iter().next() {
             self.rows.delete(StateTable::System, key);
-            self.set_dropped_count(self.header.dropped.saturating_sub(1));
+            self.set_dropped_count(self.header.dropped_firings.saturating_sub(1));
         }
         Ok(())
     }
@@ -456,7 +460,7 @@ mod tests {
             response,
         };
         for begin in [0, 5] {
-            tables.index = begin * WRITE_GENERATION + 7;
+            tables.index = begin * ENTRIES_PER_GENERATION + 7;
             tables
                 .set_last_write(&actor, write.clone())
                 .expect("writes");
@@ -467,7 +471,7 @@ mod tests {
                 (2, 0, false),
                 (2, 1, false),
             ] {
-                tables.index = (begin + generation) * WRITE_GENERATION + entry;
+                tables.index = (begin + generation) * ENTRIES_PER_GENERATION + entry;
                 tables.forget_old_writes().expect("deletes");
                 assert_eq!(
                     tables.last_write(&actor).expect("reads").is_some(),
@@ -477,7 +481,7 @@ mod tests {
             }
         }
         tables.set_last_write(&actor, write).expect("writes");
-        tables.index += WRITE_GENERATION;
+        tables.index += ENTRIES_PER_GENERATION;
         tables.delete_last_write(&actor).expect("deletes");
         assert_eq!(tables.last_write(&actor).expect("reads"), None);
     }

@@ -121,17 +121,21 @@ pub struct ActorRow {
 pub struct PartitionReader {
     db: Arc<dyn StateDb>,
     state: Arc<GroupState>,
-    live: Arc<LiveHeader>,
+    live_header: Arc<LiveHeader>,
     /// The range set by [`PartitionReader::within`].
     within: Option<HashRange>,
 }
 
 impl PartitionReader {
-    pub(crate) fn new(db: Arc<dyn StateDb>, state: Arc<GroupState>, live: Arc<LiveHeader>) -> Self {
+    pub(crate) fn new(
+        db: Arc<dyn StateDb>,
+        state: Arc<GroupState>,
+        live_header: Arc<LiveHeader>,
+    ) -> Self {
         Self {
             db,
             state,
-            live,
+            live_header,
             within: None,
         }
     }
@@ -161,7 +165,7 @@ impl PartitionReader {
     ///
     /// Never fails: the clock is in memory.
     pub fn clock(&self) -> Result<Timestamp, Error> {
-        Ok(self.live.clock())
+        Ok(self.live_header.clock())
     }
 
     /// The revision of the last applied entry.
@@ -187,7 +191,7 @@ impl PartitionReader {
         key: &str,
         now: Timestamp,
     ) -> Result<Option<StateValue>, Error> {
-        let clock = now.max(self.live.clock());
+        let clock = now.max(self.live_header.clock());
         self.check_key(actor, key)?;
         let row = self.db.get(
             StateTable::State,
@@ -207,7 +211,7 @@ impl PartitionReader {
         key: &str,
         now: Timestamp,
     ) -> Result<CacheLookup<Option<StateValue>>, Error> {
-        let clock = now.max(self.live.clock());
+        let clock = now.max(self.live_header.clock());
         self.check_key(actor, key)?;
         let row = self.db.get_cached(
             StateTable::State,
@@ -235,7 +239,7 @@ impl PartitionReader {
             None => keyspace::prefix_range(row_prefix),
         };
         let after = after.map(|(actor, key)| keyspace::actor_state(row_prefix, actor, key));
-        let clock = now.max(self.live.clock());
+        let clock = now.max(self.live_header.clock());
 
         let mut rows = Vec::new();
         self.scan(
@@ -269,7 +273,7 @@ impl PartitionReader {
         limit: RowLimit,
         now: Timestamp,
     ) -> Result<Option<Vec<StateRow>>, Error> {
-        let clock = now.max(self.live.clock());
+        let clock = now.max(self.live_header.clock());
         let range = keyspace::actor_range(self.state.row_prefix(), actor);
 
         let mut rows = BoundedRows::new(limit);
@@ -296,7 +300,7 @@ impl PartitionReader {
         reach: ScanReach,
         now: Timestamp,
     ) -> Result<CacheLookup<Option<Vec<StateRow>>>, Error> {
-        let clock = now.max(self.live.clock());
+        let clock = now.max(self.live_header.clock());
         let range = keyspace::actor_range(self.state.row_prefix(), actor);
 
         let mut rows = BoundedRows::new(limit);
@@ -482,8 +486,8 @@ impl PartitionReader {
     /// # Errors
     ///
     /// The store cannot be read, or a row is corrupt.
-    pub fn dropped(&self, limit: usize) -> Result<Vec<DroppedFiring>, Error> {
-        let range = keyspace::dropped_range(self.state.prefixes().system);
+    pub fn dropped_firings(&self, limit: usize) -> Result<Vec<DroppedFiring>, Error> {
+        let range = keyspace::dropped_firings_range(self.state.prefixes().system);
         let rows = self
             .checked_db()?
             .scan_back(StateTable::System, range, limit.min(MAX_SCAN))?;
@@ -529,7 +533,7 @@ impl PartitionReader {
         query: &ActorQuery<'_>,
         now: Timestamp,
     ) -> Result<Vec<ActorRow>, Error> {
-        let clock = now.max(self.live.clock());
+        let clock = now.max(self.live_header.clock());
         let mut seek = ActorSeek::new(Box::new(self.view()?), self.state.row_prefix(), query);
 
         let mut rows = Vec::new();

@@ -155,7 +155,7 @@ fn payload_bytes(command: &RegistryCommand) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use callboard_machine::registry::LARGE_ROWS;
+    use callboard_machine::registry::LARGE_ROWS_FIRST_BYTE;
 
     use super::*;
 
@@ -228,8 +228,8 @@ mod tests {
         feed.on_applied(
             2,
             vec![
-                (1, writes(&[&[LARGE_ROWS, 1]])),
-                (2, writes(&[&[LARGE_ROWS, 1], &[1, 2]])),
+                (1, writes(&[&[LARGE_ROWS_FIRST_BYTE, 1]])),
+                (2, writes(&[&[LARGE_ROWS_FIRST_BYTE, 1], &[1, 2]])),
             ],
         );
         let (commands, upto) = feed.commands_after(0, 100).unwrap();

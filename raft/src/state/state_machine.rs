@@ -2,7 +2,7 @@
 //!
 //! The state store calls [`StateMachine`] for each entry. It keeps the decoded header of its group,
 //! writes rows through the [`WriteBatch`], and publishes effects only after the batch has been
-//! stored ([`StateMachine::committed`]), so that an observer never sees an effect without its rows.
+//! stored ([`StateMachine::publish_stored`]), so that an observer never sees an effect without its rows.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -107,65 +107,65 @@ impl LiveHeader {
 /// The pure machine of one group, with what the group keeps in memory between entries.
 pub enum StateMachine {
     /// The machine of a partition of actors.
-    Partition(PartitionRules),
+    Partition(PartitionMachine),
     /// The machine of the meta group.
-    Meta(Box<MetaRules>),
+    Meta(Box<MetaMachine>),
     /// The machine of the service registry.
-    Registry(RegistryRules),
+    Registry(RegistryMachine),
 }
 
 /// The in-memory state of the registry's group: the commands for its followers.
-pub struct RegistryRules {
+pub struct RegistryMachine {
     feed: Arc<RegistryFeed>,
     /// The commands of the batch that is not stored yet.
     commands: Vec<(u64, Arc<RegistryCommand>)>,
     /// See [`RegistryTables::forgotten_before`].
-    forgotten: Bytes,
+    forgotten_before: Bytes,
 }
 
-impl RegistryRules {
+impl RegistryMachine {
     /// Creates the rules. Applied commands go to `feed` when their batch is stored.
     pub fn new(feed: Arc<RegistryFeed>) -> Self {
         Self {
             feed,
             commands: Vec::new(),
-            forgotten: Bytes::new(),
+            forgotten_before: Bytes::new(),
         }
     }
 }
 
 /// The in-memory state of a partition: its header, and the effects of the batch that is not
 /// stored yet.
-pub struct PartitionRules {
+pub struct PartitionMachine {
     /// The partition that the entries belong to.
     pub partition: PartitionId,
     /// The header, including the changes of the batch that is not stored yet.
     pub header: PartitionHeader,
     effects: Vec<PartitionEffect>,
-    live: Arc<LiveHeader>,
+    live_header: Arc<LiveHeader>,
     observer: Arc<dyn ApplyObserver>,
 }
 
-impl PartitionRules {
-    /// Creates the rules. When a batch is stored, its header goes to `live` and its effects to
+impl PartitionMachine {
+    /// Creates the rules. When a batch is stored, its header goes to `live_header` and its effects to
     /// `observer`.
     pub fn new(
         partition: PartitionId,
-        live: Arc<LiveHeader>,
+        live_header: Arc<LiveHeader>,
         observer: Arc<dyn ApplyObserver>,
     ) -> Self {
         Self {
             partition,
             header: PartitionHeader::default(),
             effects: Vec::new(),
-            live,
+            live_header,
             observer,
         }
     }
 }
 
 /// The in-memory state of the meta group, which is all of its state.
-pub struct MetaRules {
+pub struct MetaMachine {
     /// The meta state, including the changes of the batch that is not stored yet.
     pub state: MetaState,
     publisher: Arc<MetaPublisher>,
@@ -173,7 +173,7 @@ pub struct MetaRules {
     commands: Vec<(u64, Arc<MetaCommand>)>,
 }
 
-impl MetaRules {
+impl MetaMachine {
     /// Creates the rules. Applied commands go to `publisher` when their batch is stored.
     pub fn new(publisher: Arc<MetaPublisher>) -> Self {
         Self {
@@ -198,17 +198,19 @@ impl StateMachine {
         index: u64,
     ) -> Result<(), Error> {
         match self {
-            StateMachine::Partition(rules) => {
-                rules.header = PartitionHeader::read(view, row_prefix)?;
-                rules.live.publish(&rules.header);
+            StateMachine::Partition(machine) => {
+                machine.header = PartitionHeader::read(view, row_prefix)?;
+                machine.live_header.publish(&machine.header);
             }
-            StateMachine::Meta(rules) => {
-                rules.state = read_meta(view, row_prefix)?;
-                rules.publisher.load(index, Arc::new(rules.state.clone()));
+            StateMachine::Meta(machine) => {
+                machine.state = read_meta(view, row_prefix)?;
+                machine
+                    .publisher
+                    .load(index, Arc::new(machine.state.clone()));
             }
-            StateMachine::Registry(rules) => {
-                rules.forgotten = Bytes::new();
-                rules.feed.reset(index);
+            StateMachine::Registry(machine) => {
+                machine.forgotten_before = Bytes::new();
+                machine.feed.reset(index);
             }
         }
         Ok(())
@@ -217,7 +219,7 @@ impl StateMachine {
     /// The highest proposer clock applied. Only partitions of actors have one.
     pub fn clock(&self) -> Timestamp {
         match self {
-            StateMachine::Partition(rules) => rules.header.clock,
+            StateMachine::Partition(machine) => machine.header.clock,
             StateMachine::Meta(_) | StateMachine::Registry(_) => Timestamp::default(),
         }
     }
@@ -236,39 +238,39 @@ impl StateMachine {
         proposal: &LogProposal,
     ) -> Result<ProposalResponse, Error> {
         match (self, proposal) {
-            (StateMachine::Partition(rules), LogProposal::Partition(command)) => {
+            (StateMachine::Partition(machine), LogProposal::Partition(command)) => {
                 let mut tables = PartitionTables {
                     rows,
-                    header: &mut rules.header,
+                    header: &mut machine.header,
                     prefixes,
                     index,
                 };
                 tables.forget_old_writes()?;
                 let outcome = partition::apply(&mut tables, index, command)?;
-                rules.effects.extend(outcome.effects);
+                machine.effects.extend(outcome.effects);
                 Ok(ProposalResponse::Partition(outcome.response))
             }
-            (StateMachine::Meta(rules), LogProposal::Meta(command)) => {
-                let (response, changed) = rules.state.apply(command);
-                rules.commands.push((index, command.clone()));
+            (StateMachine::Meta(machine), LogProposal::Meta(command)) => {
+                let (response, changed) = machine.state.apply(command);
+                machine.commands.push((index, command.clone()));
 
                 for key in changed {
-                    match meta_row(&rules.state, prefixes.system, &key) {
+                    match meta_row(&machine.state, prefixes.system, &key) {
                         (key, Some(value)) => rows.put(StateTable::System, key, value),
                         (key, None) => rows.delete(StateTable::System, key),
                     }
                 }
                 Ok(ProposalResponse::Meta(response))
             }
-            (StateMachine::Registry(rules), LogProposal::Registry(command)) => {
+            (StateMachine::Registry(machine), LogProposal::Registry(command)) => {
                 let mut tables = RegistryTables {
                     rows,
                     row_prefix: prefixes.data,
-                    forgotten_before: &mut rules.forgotten,
+                    forgotten_before: &mut machine.forgotten_before,
                 };
                 let (response, changed) = registry::apply(&mut tables, index, command)?;
                 if changed {
-                    rules.commands.push((index, command.clone()));
+                    machine.commands.push((index, command.clone()));
                 }
                 Ok(ProposalResponse::Registry(response))
             }
@@ -295,7 +297,7 @@ impl StateMachine {
         index: u64,
         command: &PartitionCommand,
     ) -> Result<Option<ProposalResponse>, Error> {
-        let StateMachine::Partition(rules) = self else {
+        let StateMachine::Partition(machine) = self else {
             return Ok(None);
         };
         if !needs_no_rows(command) {
@@ -304,35 +306,37 @@ impl StateMachine {
 
         let mut tables = PartitionTables {
             rows,
-            header: &mut rules.header,
+            header: &mut machine.header,
             prefixes,
             index,
         };
         let outcome = partition::apply(&mut tables, index, command)?;
 
-        rules.live.publish(&rules.header);
+        machine.live_header.publish(&machine.header);
         Ok(Some(ProposalResponse::Partition(outcome.response)))
     }
 
     /// Publishes the effects of the entries up to `index`, once their batch is stored.
-    pub fn committed(&mut self, index: u64) {
+    pub fn publish_stored(&mut self, index: u64) {
         match self {
-            StateMachine::Partition(rules) => {
-                rules.live.publish(&rules.header);
-                if !rules.effects.is_empty() {
-                    rules.observer.on_applied(rules.partition, &rules.effects);
-                    rules.effects.clear();
+            StateMachine::Partition(machine) => {
+                machine.live_header.publish(&machine.header);
+                if !machine.effects.is_empty() {
+                    machine
+                        .observer
+                        .on_applied(machine.partition, &machine.effects);
+                    machine.effects.clear();
                 }
             }
-            StateMachine::Meta(rules) => {
-                let commands = std::mem::take(&mut rules.commands);
-                rules
+            StateMachine::Meta(machine) => {
+                let commands = std::mem::take(&mut machine.commands);
+                machine
                     .publisher
-                    .on_applied(index, commands, || Arc::new(rules.state.clone()));
+                    .on_applied(index, commands, || Arc::new(machine.state.clone()));
             }
-            StateMachine::Registry(rules) => rules
+            StateMachine::Registry(machine) => machine
                 .feed
-                .on_applied(index, std::mem::take(&mut rules.commands)),
+                .on_applied(index, std::mem::take(&mut machine.commands)),
         }
     }
 }

@@ -45,7 +45,7 @@ pub struct StateStore {
     db: Arc<dyn StateDb>,
     row_prefixes: Arc<RowPrefixes>,
     state: Arc<GroupState>,
-    rules: StateMachine,
+    machine: StateMachine,
     /// Whether a snapshot can be exported, which is false until there is anything to copy. If
     /// openraft finds no snapshot at startup, it requests one, and that needs a flush.
     has_snapshot: bool,
@@ -63,16 +63,16 @@ impl StateStore {
         db: Arc<dyn StateDb>,
         row_prefixes: Arc<RowPrefixes>,
         state: Arc<GroupState>,
-        mut rules: StateMachine,
+        mut machine: StateMachine,
     ) -> Result<Self, Error> {
         let applied = state.applied_index();
-        rules.load(&*db, state.prefixes().system, applied.unwrap_or(0))?;
+        machine.load(&*db, state.prefixes().system, applied.unwrap_or(0))?;
 
         Ok(Self {
             db,
             row_prefixes,
             state,
-            rules,
+            machine,
             has_snapshot: applied.is_some(),
             tap: None,
             has_fork: false,
@@ -110,7 +110,7 @@ impl StateStore {
             EntryPayload::Normal(LogProposal::Partition(command)) => {
                 self.state.skipped.lock().add(command);
                 let mut rows = WriteBatch::new(self.db.clone());
-                let response = self.rules.apply_in_memory(
+                let response = self.machine.apply_in_memory(
                     &mut rows,
                     self.state.prefixes(),
                     entry.log_id.index,
@@ -156,7 +156,7 @@ impl StateStore {
         proposal: &LogProposal,
     ) -> Result<(), Error> {
         let (StateMachine::Partition(parent), LogProposal::Partition(command)) =
-            (&self.rules, proposal)
+            (&self.machine, proposal)
         else {
             return Ok(());
         };
@@ -196,7 +196,7 @@ impl StateStore {
         }
 
         let response = self
-            .rules
+            .machine
             .apply(rows, self.state.prefixes(), index, proposal)?;
 
         if let Some(tap) = &mut self.tap {
@@ -206,7 +206,7 @@ impl StateStore {
                 LogProposal::Registry(_) if writes.is_some() => Timestamp::default()
                     .saturating_add(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
                 LogProposal::Partition(_) | LogProposal::Meta(_) | LogProposal::Registry(_) => {
-                    self.rules.clock()
+                    self.machine.clock()
                 }
             };
             tap.on_applied(index, clock, writes);
@@ -243,7 +243,7 @@ impl StateStore {
                 last.encode(),
             );
         }
-        applied.clock = self.rules.clock();
+        applied.clock = self.machine.clock();
 
         if std::mem::take(&mut self.has_fork) {
             // The rows of a dropped replica may be deleted already, so it must leave no child.
@@ -260,7 +260,7 @@ impl StateStore {
             );
         }
         self.state.set_applied(applied.clone());
-        self.rules.committed(applied.index().unwrap_or(0));
+        self.machine.publish_stored(applied.index().unwrap_or(0));
 
         for (responder, response) in responses.drain(..) {
             responder.send(response);
@@ -303,7 +303,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         let mut rows = WriteBatch::new(self.db.clone());
         let mut applied = self.state.applied();
         let mut responses = BatchResponses::new();
-        let mut pending = 0;
+        let mut unstored_entries = 0;
 
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
@@ -316,12 +316,12 @@ impl RaftStateMachine<TypeConfig> for StateStore {
             let Some(response) = response else {
                 // The earlier entries of the batch are stored, unless the failed one has left
                 // writes among theirs.
-                if pending > 0 && rows.bytes() == bytes_before {
+                if unstored_entries > 0 && rows.bytes() == bytes_before {
                     self.store_unless_corrupt(&mut rows, &mut applied, &mut responses)?;
-                } else if pending > 0 {
+                } else if unstored_entries > 0 {
                     self.state.skipped.lock().add_all();
                 }
-                pending = 0;
+                unstored_entries = 0;
                 if let Some((response, responder)) = self.skip_entry(&entry)?.zip(responder) {
                     responder.send(response);
                 }
@@ -329,16 +329,16 @@ impl RaftStateMachine<TypeConfig> for StateStore {
             };
 
             responses.extend(responder.map(|responder| (responder, response)));
-            pending += 1;
-            if rows.bytes() >= MAX_BATCH_BYTES || pending >= MAX_BATCH_ENTRIES {
+            unstored_entries += 1;
+            if rows.bytes() >= MAX_BATCH_BYTES || unstored_entries >= MAX_BATCH_ENTRIES {
                 self.store_unless_corrupt(&mut rows, &mut applied, &mut responses)?;
-                pending = 0;
+                unstored_entries = 0;
                 // Many entries may be ready, and the thread must also send heartbeats.
                 tokio::task::yield_now().await;
             }
         }
 
-        if pending > 0 {
+        if unstored_entries > 0 {
             self.store_unless_corrupt(&mut rows, &mut applied, &mut responses)?;
         }
         Ok(())
@@ -391,7 +391,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         self.row_prefixes.notify_change();
         self.has_snapshot = true;
         let index = self.state.applied_index().unwrap_or(0);
-        self.rules
+        self.machine
             .load(&*self.db, self.state.prefixes().system, index)
             .map_err(io::Error::other)
     }

@@ -142,7 +142,7 @@ impl WriteBatch {
     /// # Errors
     ///
     /// The store cannot be read.
-    pub fn delete_values(&mut self, range: Range<Bytes>) -> Result<(), Error> {
+    pub fn delete_shard_range(&mut self, range: Range<Bytes>) -> Result<(), Error> {
         let has_rows = self.clear(StateTable::State, range.clone(), MAX_SINGLE_SHARD_DELETES)?;
 
         if has_rows && let Some(captured) = &mut self.captured {
@@ -156,24 +156,28 @@ impl WriteBatch {
         Ok(())
     }
 
-    /// Deletes up to `max_singles` rows one by one, and more as a range. Returns whether the range
+    /// Deletes up to `max_single_deletes` rows one by one, and more as a range. Returns whether the range
     /// had any rows.
     fn clear(
         &mut self,
         table: StateTable,
         range: Range<Bytes>,
-        max_singles: usize,
+        max_single_deletes: usize,
     ) -> Result<bool, Error> {
         let written: Vec<_> = self
             .writes_in(table, &range)
             .map(|(key, _)| key.clone())
             .collect();
-        let stored = self.db.keys_if_few(table, range.clone(), max_singles)?;
+        let stored = self
+            .db
+            .keys_if_few(table, range.clone(), max_single_deletes)?;
         let has_rows =
             !written.is_empty() || stored.as_ref().is_none_or(|stored| !stored.is_empty());
 
         self.bytes += range.start.len() + range.end.len();
-        if let Some(stored) = stored.filter(|stored| stored.len() + written.len() <= max_singles) {
+        if let Some(stored) =
+            stored.filter(|stored| stored.len() + written.len() <= max_single_deletes)
+        {
             let keys = stored.into_iter().chain(written);
             self.writes.extend(keys.map(|key| ((table, key), None)));
         } else {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_machine::partition::{ActorOp, PartitionResponse};
-use callboard_machine::registry::{LARGE_ROWS, RegistryCommand, RowWrite};
+use callboard_machine::registry::{LARGE_ROWS_FIRST_BYTE, RegistryCommand, RowWrite};
 use callboard_proto::calls::CapturedWrite;
 use callboard_storage::MemoryDisk;
 use callboard_types::{GroupId, PartitionId, ReplicaId};
@@ -172,7 +172,7 @@ async fn the_registry_is_read_with_its_large_rows() {
         prefix: Bytes::from_static(&[1]),
     };
     for (id, writes) in [
-        (1, vec![put([1, 7]), put([LARGE_ROWS, 7])]),
+        (1, vec![put([1, 7]), put([LARGE_ROWS_FIRST_BYTE, 7])]),
         (2, vec![delete]),
     ] {
         registry

@@ -13,7 +13,7 @@ async fn a_replica_on_a_full_disk_takes_deletions_and_gets_the_rest_when_there_i
     cluster.add_learner(P0, 2).await;
     cluster.write(0..2).await;
     cluster.await_keys(2, 0..2).await;
-    cluster.groups(2).set_full(RefusedData {
+    cluster.groups(2).set_refused_data(RefusedData {
         entries: BTreeSet::from([P0]),
         ..RefusedData::default()
     });
@@ -36,7 +36,7 @@ async fn a_replica_on_a_full_disk_takes_deletions_and_gets_the_rest_when_there_i
     cluster.write(2..20).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(cluster.count_applied(2, 2..20), 0);
-    cluster.groups(2).set_full(RefusedData::default());
+    cluster.groups(2).set_refused_data(RefusedData::default());
     cluster.await_keys(2, 2..20).await;
     cluster.shutdown().await;
 }
@@ -46,7 +46,7 @@ async fn a_replica_without_room_for_a_backlog_takes_the_entries_that_wait_for_it
     let cluster = Cluster::with_voters(2).await;
     let (leader, lease) = cluster.claim().await;
     for node in [1, 2] {
-        cluster.groups(node).set_full(RefusedData {
+        cluster.groups(node).set_refused_data(RefusedData {
             backlog_budget: Some(0.into()),
             ..RefusedData::default()
         });

@@ -14,12 +14,12 @@ use crate::blocking::spawn_blocking;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_directory_holds_no_groups_until_a_cluster_is_formed() {
     let groups = open(MemoryDisk::new().open()).await;
-    assert!(groups.is_empty() && groups.partitions().is_empty());
+    assert!(groups.needs_cluster() && groups.partitions().is_empty());
     groups
         .bootstrap(settings(4), node_record(), NOW)
         .await
         .unwrap();
-    assert!(!groups.is_empty());
+    assert!(!groups.needs_cluster());
     assert_eq!(
         groups
             .partitions()
@@ -63,7 +63,7 @@ async fn a_restart_finds_state_epoch_and_cluster_as_they_were() {
     groups.shutdown().await;
 
     let groups = start_in(&memory, 2).await;
-    assert!(!groups.is_empty());
+    assert!(!groups.needs_cluster());
     assert_eq!(groups.meta().watch().borrow().cluster, cluster);
     let reader = first_partition(&groups).reader();
     assert_eq!(stored(&reader, "food"), Some(Bytes::from("fish")));
@@ -292,7 +292,7 @@ async fn a_bootstrap_that_a_crash_interrupted_is_continued() {
         // If the bootstrap has ended before the planned crash, the crash must not happen later.
         memory.plan_faults(FaultPlan::new());
         let groups = start_in(&memory, 2).await;
-        assert!(!groups.is_empty(), "cut at {cut}");
+        assert!(!groups.needs_cluster(), "cut at {cut}");
         let meta = groups.meta().watch().borrow().clone();
         assert!(
             meta.partitions

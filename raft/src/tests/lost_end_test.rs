@@ -47,7 +47,10 @@ async fn a_node_whose_log_has_lost_its_end_votes_only_for_a_node_that_has_the_wr
         replica.former_leader().is_none().then_some(())
     })
     .await;
-    assert!(replica.is_bound() && replica.refuses_vote(behind.state.replica, behind.log.last()));
+    assert!(
+        replica.must_not_campaign()
+            && replica.refuses_vote(behind.state.replica, behind.log.last())
+    );
     assert!(cluster.groups(cut).data_alarms().lacks_writes);
     cluster.restart(whole).await;
     for number in 1..=3 {

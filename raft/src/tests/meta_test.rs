@@ -80,7 +80,7 @@ async fn a_node_without_a_replica_follows_by_entries_and_survives_a_restart_alon
     cluster.kill(1);
     cluster.kill(2);
     cluster.restart(2).await;
-    assert!(!cluster.groups(2).is_empty());
+    assert!(!cluster.groups(2).needs_cluster());
     assert!(knows(&cluster, 2, "cat") && !knows(&cluster, 2, "dog"));
     let refused = cluster.groups(2).meta().propose(register("cow")).await;
     assert!(
@@ -109,7 +109,7 @@ async fn the_meta_state_that_a_joining_node_adopts_is_on_disk() {
     // It is on disk at once.
     cluster.kill(2);
     cluster.restart(2).await;
-    assert!(!cluster.groups(2).is_empty());
+    assert!(!cluster.groups(2).needs_cluster());
     let (first, joined) = (
         cluster.groups(1).meta().state(),
         cluster.groups(2).meta().state(),
@@ -206,7 +206,7 @@ async fn a_node_that_drops_its_meta_replica_keeps_the_meta_state() {
     assert!(knows(&cluster, 1, "dog"));
     cluster.kill(1);
     cluster.restart(1).await;
-    assert!(!cluster.groups(1).is_empty() && knows(&cluster, 1, "dog"));
+    assert!(!cluster.groups(1).needs_cluster() && knows(&cluster, 1, "dog"));
     assert_eq!(cluster.status(1, META), None);
     // It still holds its partition, and follows the meta log from here on.
     assert!(cluster.status(1, P0).is_some());
@@ -249,9 +249,9 @@ async fn a_node_with_an_empty_meta_replica_keeps_the_table() {
 async fn a_node_that_joined_does_not_continue_an_interrupted_bootstrap() {
     let cluster = Cluster::form(2, 1).await;
     // The second node forms nothing, even if the table is not complete.
-    assert!(!cluster.groups(2).is_empty());
+    assert!(!cluster.groups(2).needs_cluster());
     let empty = open(MemoryDisk::new().open()).await;
-    assert!(empty.is_empty() && empty.meta_position() == MetaLogPosition::default());
+    assert!(empty.needs_cluster() && empty.meta_position() == MetaLogPosition::default());
     empty.shutdown().await;
     cluster.shutdown().await;
 }

@@ -256,7 +256,7 @@ async fn the_due_index_follows_every_change_of_a_reminder() {
     };
     apply(&partition, &lease, actor("tom"), vec![dropped]).await;
     assert_eq!(due(), [("feed".to_owned(), at(3))]);
-    let given_up = partition.reader().dropped(9).unwrap();
+    let given_up = partition.reader().dropped_firings(9).unwrap();
     assert_eq!(
         given_up
             .iter()

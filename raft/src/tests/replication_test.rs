@@ -161,7 +161,10 @@ async fn a_replica_that_has_lost_entries_gives_no_vote_until_it_has_them_again()
         .await
         .expect("this candidate has them");
     cluster.mesh.heal();
-    eventually("it has them again", || (!replica.is_bound()).then_some(())).await;
+    eventually("it has them again", || {
+        (!replica.must_not_campaign()).then_some(())
+    })
+    .await;
     cluster.await_keys(follower, 0..20).await;
     ask(log_id(leader.term, 1)).await.expect("it answers");
     cluster.shutdown().await;

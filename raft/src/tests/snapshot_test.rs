@@ -11,7 +11,7 @@ use crate::convert::{ReplicaPrefixes, SnapshotChunk, Storable};
 use crate::state::group_state::{AppliedState, GroupState};
 use crate::state::row_prefixes::RowPrefixes;
 use crate::state::snapshot::{self, SnapshotChunks};
-use crate::state::state_machine::{LiveHeader, PartitionRules, StateMachine};
+use crate::state::state_machine::{LiveHeader, PartitionMachine, StateMachine};
 use crate::state::state_store::StateStore;
 use crate::type_config::{LogId, SnapshotMeta};
 
@@ -59,7 +59,7 @@ fn target(stores: StorePair) -> Target {
         AppliedState::default(),
     ));
     let live = LiveHeader::new();
-    let rules = StateMachine::Partition(PartitionRules::new(
+    let rules = StateMachine::Partition(PartitionMachine::new(
         PartitionId(0),
         live.clone(),
         Arc::new(EffectRecorder::default()),

@@ -441,7 +441,10 @@ async fn a_replica_that_has_stored_the_split_makes_the_child_before_it_takes_a_s
         (cluster.status(late, P0)?.last_log > before).then_some(())
     })
     .await;
-    cluster.groups(late).try_sync(Duration::from_secs(60)).await;
+    cluster
+        .groups(late)
+        .probe_sync(Duration::from_secs(60))
+        .await;
     cluster.kill(late);
     cluster.mesh.heal();
     splitting.await.unwrap();

@@ -15,7 +15,7 @@ use crate::log::marked_log::MarkedLog;
 use crate::log::tail::TailBudget;
 use crate::state::group_state::{AppliedState, GroupState};
 use crate::state::row_prefixes::RowPrefixes;
-use crate::state::state_machine::{LiveHeader, PartitionRules, StateMachine};
+use crate::state::state_machine::{LiveHeader, PartitionMachine, StateMachine};
 use crate::state::state_store::StateStore;
 use crate::type_config::{TypeConfig, log_id};
 
@@ -44,7 +44,7 @@ fn replica(stores: StorePair, tail_bytes: usize) -> (LogWriter, LogStore, StateS
         budget: Arc::new(TailBudget::new(tail_bytes)),
         meter: Arc::new(LogMeter::new(u64::MAX)),
     };
-    let rules = StateMachine::Partition(PartitionRules::new(
+    let rules = StateMachine::Partition(PartitionMachine::new(
         partition,
         LiveHeader::new(),
         Arc::new(EffectRecorder::default()),

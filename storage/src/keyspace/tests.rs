@@ -72,7 +72,7 @@ fn the_encoding_of_state_keys_does_not_change() {
             format!("00000000000001020c0000000000000003{HOBBIT}"),
         ),
         (
-            dropped(number, 3, 4),
+            dropped_firing(number, 3, 4),
             "000000000000010208000000000000000300000004".into(),
         ),
         (
@@ -130,7 +130,7 @@ fn parse_last_write(key: &[u8]) -> Result<(u64, ActorKey), Error> {
 fn parse_dropped(key: &[u8]) -> Result<(u64, u64, u32), Error> {
     let mut key = KeyParser::new("dropped firing key", key);
     let row_prefix = key.u64()?;
-    key.tag(DROPPED)?;
+    key.tag(DROPPED_FIRING)?;
     let parsed = (row_prefix, key.u64()?, key.u32()?);
     key.end().map(|()| parsed)
 }
@@ -212,7 +212,7 @@ proptest! {
 
     #[test]
     fn dropped_firings_and_entries_sort_by_number(a: (u64, u64, u32), b: (u64, u64, u32)) {
-        prop_assert_eq!(dropped(a.0, a.1, a.2).cmp(&dropped(b.0, b.1, b.2)), a.cmp(&b));
+        prop_assert_eq!(dropped_firing(a.0, a.1, a.2).cmp(&dropped_firing(b.0, b.1, b.2)), a.cmp(&b));
         let (first, second) = (GroupId::from_u32(a.2), GroupId::from_u32(b.2));
         prop_assert_eq!(log_entry(first, a.1).cmp(&log_entry(second, b.1)), (a.2, a.1).cmp(&(b.2, b.1)));
     }
@@ -224,7 +224,7 @@ proptest! {
         prop_assert_eq!(parse_due(&due(number, at, &actor, &name)).unwrap(), (number, at, actor.clone(), name.clone()));
         prop_assert_eq!(parse_last_write(&last_write(number, 0, &actor)).unwrap(), (number, actor));
         prop_assert_eq!(parse_intent(&intent(number, index, 7)).unwrap(), (number, index, 7));
-        prop_assert_eq!(parse_dropped(&dropped(number, index, n)).unwrap(), (number, index, n));
+        prop_assert_eq!(parse_dropped(&dropped_firing(number, index, n)).unwrap(), (number, index, n));
         let row = meta_row(number, table, name.as_bytes());
         prop_assert_eq!(parse_meta_row(&row).unwrap(), (number, table, name.as_bytes()));
         let group = GroupId::from_u32(n);

@@ -20,7 +20,7 @@ use crate::{
 /// Both stores, opened by one process.
 pub(super) struct MemoryStores {
     pub(super) disk: Arc<DiskState>,
-    pub(super) crashes: CrashCount,
+    pub(super) crashes_at_open: CrashCount,
     pub(super) expiry: ExpiryFilter,
 }
 
@@ -28,7 +28,7 @@ impl MemoryStores {
     /// Locks the disk's data. Fails if the machine has crashed since these stores were opened.
     fn lock_data(&self, action: &'static str) -> Result<MutexGuard<'_, DiskData>, Error> {
         let data = self.disk.data.lock();
-        if data.crashes == self.crashes {
+        if data.crashes == self.crashes_at_open {
             Ok(data)
         } else {
             Err(crash_error(action))
@@ -56,10 +56,10 @@ impl LogDb for MemoryStores {
         let number = data.commits;
         self.disk.changed.notify_all();
 
-        while data.commit_flow == CommitFlow::Holding && data.crashes == self.crashes {
+        while data.commit_flow == CommitFlow::Holding && data.crashes == self.crashes_at_open {
             self.disk.changed.wait(&mut data);
         }
-        if data.crashes != self.crashes {
+        if data.crashes != self.crashes_at_open {
             return Err(crash_error(ACTION));
         }
 
@@ -94,9 +94,9 @@ impl LogDb for MemoryStores {
         let data = self.readable_log("read log entries")?;
 
         let mut found = Vec::new();
-        let mut bytes = 0;
-        let entries = data.log.get(&group).filter(|_| range.start < range.end);
-        for (&index, entry) in entries
+        let mut total_bytes = 0;
+        let log = data.log.get(&group).filter(|_| range.start < range.end);
+        for (&index, entry) in log
             .into_iter()
             .flat_map(|log| log.entries.range(range.clone()))
         {
@@ -104,8 +104,8 @@ impl LogDb for MemoryStores {
                 index,
                 bytes: entry.clone(),
             });
-            bytes += entry.len();
-            if bytes >= max_bytes {
+            total_bytes += entry.len();
+            if total_bytes >= max_bytes {
                 break;
             }
         }
@@ -252,7 +252,7 @@ impl StateDb for MemoryStores {
             .as_mut()
             .is_some_and(RandomChoices::should_flush)
         {
-            data.work_in_background(&self.expiry);
+            data.flush_and_compact(&self.expiry);
         }
         Ok(())
     }
@@ -285,10 +285,10 @@ impl StateDb for MemoryStores {
 
     fn view(&self) -> Result<Box<dyn StateView>, Error> {
         let data = self.lock_data("take a view of the state")?;
-        let files = data.choices.is_some().then(|| data.flushed.clone());
+        let flushed = data.choices.is_some().then(|| data.flushed.clone());
         Ok(Box::new(MemoryView {
             rows: data.state.clone(),
-            files,
+            flushed,
             health: data.health.clone(),
         }))
     }

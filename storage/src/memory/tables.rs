@@ -138,7 +138,7 @@ impl TableCopies {
 pub(super) struct MemoryView {
     pub(super) rows: TableCopies,
     /// The flushed rows, if the store is randomized. Only they count for a size then.
-    pub(super) files: Option<TableCopies>,
+    pub(super) flushed: Option<TableCopies>,
     pub(super) health: DiskHealth,
 }
 
@@ -166,8 +166,8 @@ impl StateView for MemoryView {
     }
 
     fn stored_bytes(&self, table: StateTable, range: Range<Bytes>) -> Result<u64, Error> {
-        Ok(match &self.files {
-            Some(files) => files.bytes(table, range) / COMPRESSION_RATIO,
+        Ok(match &self.flushed {
+            Some(flushed) => flushed.bytes(table, range) / COMPRESSION_RATIO,
             None => self.rows.bytes(table, range),
         })
     }

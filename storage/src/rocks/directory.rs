@@ -67,7 +67,7 @@ pub struct LockedDirectory {
 
 impl LockedDirectory {
     /// Locks the directory and checks its format. Creates it if it does not exist.
-    pub fn claim(path: &Path) -> Result<Self, Error> {
+    pub fn lock(path: &Path) -> Result<Self, Error> {
         let path = create_dir_durably(path)
             .map_err(|error| Error::io("make the data directory", error))?;
         let lock = lock_dir(&path)?;
@@ -204,7 +204,7 @@ fn is_bit_flip(found: u32) -> bool {
 
 /// Creates the directory and its missing parents durably, and returns the full path.
 fn create_dir_durably(path: &Path) -> std::io::Result<PathBuf> {
-    let missing = path
+    let missing_levels = path
         .ancestors()
         .take_while(|ancestor| !ancestor.exists())
         .count();
@@ -212,7 +212,7 @@ fn create_dir_durably(path: &Path) -> std::io::Result<PathBuf> {
     let path = path.canonicalize()?;
     path.ancestors()
         .skip(1)
-        .take(missing)
+        .take(missing_levels)
         .try_for_each(sync_dir)?;
     Ok(path)
 }

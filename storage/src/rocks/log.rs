@@ -58,7 +58,7 @@ struct LogBounds {
     first: u64,
     /// The index below which the bytes of entries were deleted since the store was opened. At most
     /// `first`.
-    deleted: u64,
+    deleted_below: u64,
     last: Option<u64>,
     slots: MetaSlots,
 }
@@ -111,12 +111,12 @@ impl RocksLog {
         Ok(self.groups.read().is_empty())
     }
 
-    pub fn pairing(&self) -> Result<Option<Bytes>, Error> {
+    pub fn pairing_id(&self) -> Result<Option<Bytes>, Error> {
         self.get(self.meta_family(), &keyspace::log_pairing())
     }
 
     /// Writes the pairing id. It is durable when this returns.
-    pub fn set_pairing(&self, id: &[u8]) -> Result<(), Error> {
+    pub fn set_pairing_id(&self, id: &[u8]) -> Result<(), Error> {
         self.db
             .put_cf_opt(
                 self.meta_family(),
@@ -330,10 +330,10 @@ impl RocksLog {
             first.to_be_bytes(),
         );
 
-        if first > bounds.deleted {
-            let range = keyspace::log_range(group, bounds.deleted..first);
+        if first > bounds.deleted_below {
+            let range = keyspace::log_range(group, bounds.deleted_below..first);
             batch.delete_range_cf(self.log_family(), range.start, range.end);
-            bounds.deleted = first;
+            bounds.deleted_below = first;
         }
         bounds
     }
@@ -442,7 +442,7 @@ impl LogDb for RocksLog {
     }
 
     fn pause_compactions(&self, is_paused: bool) {
-        reclaim::set_paused(&self.db, &[options::LOG, options::META], is_paused);
+        reclaim::set_compactions_paused(&self.db, &[options::LOG, options::META], is_paused);
     }
 
     fn compact(&self, space: CompactionSpace, should_continue: &dyn Fn() -> bool) {

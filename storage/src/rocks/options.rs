@@ -51,21 +51,25 @@ const BLOOM_BITS: f64 = 10.0;
 /// while, and blocks less.
 #[derive(Clone)]
 pub struct StoreMemory {
-    blocks: Cache,
-    rows: WriteBufferManager,
+    block_cache: Cache,
+    write_buffers: WriteBufferManager,
     /// The plan of the disk. On a small disk, rows are flushed earlier.
     disk: DiskPlan,
 }
 
 impl StoreMemory {
     pub fn new(bytes: usize, disk: DiskPlan) -> Self {
-        let blocks = Cache::new_lru_cache(bytes);
-        let rows = WriteBufferManager::new_write_buffer_manager_with_cache(
+        let block_cache = Cache::new_lru_cache(bytes);
+        let write_buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
             bytes / 2,
             false,
-            blocks.clone(),
+            block_cache.clone(),
         );
-        Self { blocks, rows, disk }
+        Self {
+            block_cache,
+            write_buffers,
+            disk,
+        }
     }
 }
 
@@ -78,7 +82,7 @@ fn common_options(memory: &StoreMemory, open_files: Option<usize>, extra: &str) 
         .get_options_from_string(text)
         .expect("the options of this version are valid");
 
-    options.set_write_buffer_manager(&memory.rows);
+    options.set_write_buffer_manager(&memory.write_buffers);
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_max_background_jobs(MIN_BACKGROUND_JOBS);
@@ -113,7 +117,7 @@ fn sized_family(disk: DiskPlan) -> Options {
 
 fn block_options(memory: &StoreMemory) -> BlockBasedOptions {
     let mut blocks = BlockBasedOptions::default();
-    blocks.set_block_cache(&memory.blocks);
+    blocks.set_block_cache(&memory.block_cache);
     blocks.set_block_size(BLOCK_BYTES);
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
@@ -129,13 +133,13 @@ pub fn log_db(memory: &StoreMemory, open_files: Option<usize>) -> Options {
     options
 }
 
-pub fn log_families(memory: &StoreMemory, is_paused: bool) -> Vec<ColumnFamilyDescriptor> {
-    let family = |name, buffer, buffers| {
+pub fn log_families(memory: &StoreMemory, pauses_compactions: bool) -> Vec<ColumnFamilyDescriptor> {
+    let family = |name, buffer_bytes, max_buffers| {
         let mut options = sized_family(memory.disk);
         options.set_compression_type(DBCompressionType::None);
-        options.set_disable_auto_compactions(is_paused);
-        options.set_write_buffer_size(buffer);
-        options.set_max_write_buffer_number(buffers);
+        options.set_disable_auto_compactions(pauses_compactions);
+        options.set_write_buffer_size(buffer_bytes);
+        options.set_max_write_buffer_number(max_buffers);
         options.set_block_based_table_factory(&block_options(memory));
         ColumnFamilyDescriptor::new(name, options)
     };
@@ -191,11 +195,11 @@ pub fn state_family(memory: &StoreMemory) -> Options {
 pub fn state_families(
     memory: &StoreMemory,
     expiry: &Arc<ExpiryFilter>,
-    is_paused: bool,
+    pauses_compactions: bool,
 ) -> Vec<ColumnFamilyDescriptor> {
     let family = || {
         let mut options = state_family(memory);
-        options.set_disable_auto_compactions(is_paused);
+        options.set_disable_auto_compactions(pauses_compactions);
         options
     };
 

@@ -48,16 +48,16 @@ impl DeletedRanges {
             return;
         }
 
-        let name = (
+        let row_kind = (
             keyspace::actor_range(row_prefix, &shard).start,
             key.chars().next(),
         );
         let mut ranges = self.ranges.lock();
-        if ranges.len() >= MAX_RANGES && !ranges.contains_key(&name) {
+        if ranges.len() >= MAX_RANGES && !ranges.contains_key(&row_kind) {
             ranges.pop_first();
         }
 
-        let merged = ranges.entry(name).or_insert_with(|| range.clone());
+        let merged = ranges.entry(row_kind).or_insert_with(|| range.clone());
         let start = merged.start.clone().min(range.start.clone());
         let end = merged.end.clone().max(range.end.clone());
         *merged = start..end;
@@ -75,7 +75,7 @@ impl DeletedRanges {
         // A range that has grown meanwhile stays.
         self.ranges
             .lock()
-            .retain(|name, range| recorded.get(name) != Some(&*range));
+            .retain(|row_kind, range| recorded.get(row_kind) != Some(&*range));
 
         let large_ranges = recorded
             .values()
@@ -169,7 +169,7 @@ pub fn next_compaction_bytes(db: &DB, family: &ColumnFamily) -> u64 {
 }
 
 /// The size of the files of a column family.
-pub fn live_bytes(db: &DB, family: &ColumnFamily) -> u64 {
+pub fn total_file_bytes(db: &DB, family: &ColumnFamily) -> u64 {
     db.property_int_value_cf(family, "rocksdb.live-sst-files-size")
         .ok()
         .flatten()
@@ -186,34 +186,36 @@ fn compaction_fits(
     space: CompactionSpace,
     should_continue: &dyn Fn() -> bool,
 ) -> bool {
-    let on_disk = live_bytes(db, family);
-    let step = next_compaction_bytes(db, family).max(space.plan.compaction_bytes().min(on_disk));
+    let on_disk = total_file_bytes(db, family);
+    let step_bytes =
+        next_compaction_bytes(db, family).max(space.plan.compaction_bytes().min(on_disk));
     let usable = space.free / 4 * 3;
-    if step <= usable {
+    if step_bytes <= usable {
         return true;
     }
 
-    let mut allowed = u128::from(on_disk.max(step)) * u128::from(usable) / u128::from(step);
+    let mut live_budget =
+        u128::from(on_disk.max(step_bytes)) * u128::from(usable) / u128::from(step_bytes);
     let mut options = ReadOptions::default();
     options.fill_cache(false);
     let mut rows = db.raw_iterator_cf_opt(family, options);
     rows.seek_to_first();
 
     while let Some((key, value)) = rows.item() {
-        let Some(remaining) = allowed
+        let Some(remaining) = live_budget
             .checked_sub((key.len() + value.len()) as u128)
             .filter(|_| should_continue())
         else {
             return false;
         };
-        allowed = remaining;
+        live_budget = remaining;
         rows.next();
     }
     rows.status().is_ok()
 }
 
 /// Stops or resumes RocksDB's own compactions of these column families.
-pub fn set_paused(db: &DB, names: &[&str], is_paused: bool) {
+pub fn set_compactions_paused(db: &DB, names: &[&str], is_paused: bool) {
     let option = [(
         "disable_auto_compactions",
         if is_paused { "true" } else { "false" },

@@ -26,7 +26,7 @@ use rocksdb::{
 
 use super::directory::{LockedDirectory, open_error};
 use super::reclaim::{
-    DeletedRanges, compact_family, live_bytes, next_compaction_bytes, set_paused,
+    DeletedRanges, compact_family, next_compaction_bytes, set_compactions_paused, total_file_bytes,
 };
 use super::view::StateSnapshot;
 use super::{OpenOptions, options, verify};
@@ -49,16 +49,16 @@ pub struct RocksState {
     memory: options::StoreMemory,
     expiry: Arc<ExpiryFilter>,
     directory: Arc<LockedDirectory>,
-    unflushed: AtomicU64,
+    unflushed_bytes: AtomicU64,
     /// Allows only one flush at a time, so that each subtracts only its own bytes.
     flushing: Mutex<()>,
-    ingests: AtomicU64,
+    next_ingest_number: AtomicU64,
     /// The lock that an ingest holds for writing. RocksDB makes all writes wait for an ingest, even
     /// those that may not wait.
     ingesting: RwLock<()>,
     /// The bytes that all compactions but one may write at the same time.
     parallel_compaction_bytes: u64,
-    deleted: DeletedRanges,
+    deleted_ranges: DeletedRanges,
     has_corruption_mark: AtomicBool,
     /// Whether compactions are paused by [`StateDb::pause_compactions`]. The lock also orders the
     /// changes of that option.
@@ -69,8 +69,8 @@ pub struct RocksState {
 /// The part that views keep alive. The database closes before the directory is unlocked.
 pub struct RocksStateInner {
     pub db: DB,
-    pub read: ReadOptions,
-    pub cached_read: ReadOptions,
+    pub read_options: ReadOptions,
+    pub cached_read_options: ReadOptions,
     _directory: Arc<LockedDirectory>,
 }
 
@@ -110,25 +110,25 @@ impl RocksState {
         )
         .map_err(|error| open_error("open the state store", &directory.state_dir(), error))?;
 
-        let read = ReadOptions::default();
-        let cached_read = options::cached_read();
+        let read_options = ReadOptions::default();
+        let cached_read_options = options::cached_read();
         Ok(Self {
             inner: Arc::new(RocksStateInner {
                 db,
-                read,
-                cached_read,
+                read_options,
+                cached_read_options,
                 _directory: directory.clone(),
             }),
             memory: memory.clone(),
             expiry,
             directory,
-            unflushed: AtomicU64::new(0),
+            unflushed_bytes: AtomicU64::new(0),
             flushing: Mutex::new(()),
-            ingests: AtomicU64::new(0),
+            next_ingest_number: AtomicU64::new(0),
             ingesting: RwLock::new(()),
             parallel_compaction_bytes: u64::from(compactions - 1)
                 * open_options.disk.compaction_bytes(),
-            deleted: DeletedRanges::default(),
+            deleted_ranges: DeletedRanges::default(),
             has_corruption_mark: AtomicBool::new(is_corrupt),
             is_paused: Mutex::new(open_options.pauses_compactions),
             immediate_write: options::immediate_state_write(),
@@ -146,7 +146,7 @@ impl RocksState {
     fn update_auto_compactions(&self) {
         let is_paused = self.is_paused.lock();
         let families = [options::STATE, options::REMINDERS, options::SYSTEM];
-        set_paused(
+        set_compactions_paused(
             &self.inner.db,
             &families,
             *is_paused || self.has_corruption_mark.load(Ordering::Acquire),
@@ -177,7 +177,7 @@ impl RocksState {
             options::write_batch(bytes as usize, batch.puts.len() + batch.deletes.len());
         for (table, range) in &batch.delete_ranges {
             if *table == StateTable::State {
-                self.deleted.record(range);
+                self.deleted_ranges.record(range);
             }
             self.delete_range(&mut writes, *table, range.clone())?;
         }
@@ -216,7 +216,7 @@ impl RocksState {
         let to_error = |error| Error::io("write a file to ingest", error);
         let format = options::state_family(&self.memory);
         let mut files = Vec::new();
-        let mut last: Option<Bytes> = None;
+        let mut previous_key: Option<Bytes> = None;
         let mut pairs = pairs.peekable();
 
         while pairs.peek().is_some() {
@@ -228,11 +228,14 @@ impl RocksState {
                 && let Some(pair) = pairs.next()
             {
                 let (key, value) = pair?;
-                if last.as_ref().is_some_and(|last| *last >= key) {
+                if previous_key
+                    .as_ref()
+                    .is_some_and(|previous_key| *previous_key >= key)
+                {
                     return Err(Error::corrupt("ingested pairs", "keys that do not rise"));
                 }
                 file.put(&key, &value).map_err(to_error)?;
-                last = Some(key);
+                previous_key = Some(key);
             }
 
             file.finish().map_err(to_error)?;
@@ -296,13 +299,13 @@ impl StateDb for RocksState {
         };
         written.map_err(|error| Error::io("write state", error))?;
 
-        self.unflushed.fetch_add(bytes, Ordering::Relaxed);
+        self.unflushed_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
 
     fn flush(&self) -> Result<(), Error> {
         let _flushing = self.flushing.lock();
-        let before = self.unflushed.load(Ordering::Relaxed);
+        let before = self.unflushed_bytes.load(Ordering::Relaxed);
         let families = StateTable::ALL.map(|table| self.inner.family(table));
         self.inner
             .db
@@ -311,7 +314,7 @@ impl StateDb for RocksState {
 
         // Subtract only the bytes that were written before. A write during the flush may be part of
         // the next one.
-        self.unflushed.fetch_sub(before, Ordering::Relaxed);
+        self.unflushed_bytes.fetch_sub(before, Ordering::Relaxed);
         Ok(())
     }
 
@@ -341,7 +344,7 @@ impl StateDb for RocksState {
         if *self.is_paused.lock() || self.has_corruption_mark.load(Ordering::Acquire) {
             return;
         }
-        self.deleted
+        self.deleted_ranges
             .compact(&self.inner.db, self.inner.family(StateTable::State));
     }
 
@@ -354,7 +357,10 @@ impl StateDb for RocksState {
             .map(|family| next_compaction_bytes(db, family))
             .max()
             .unwrap_or(0);
-        let on_disk: u64 = families.iter().map(|family| live_bytes(db, family)).sum();
+        let on_disk: u64 = families
+            .iter()
+            .map(|family| total_file_bytes(db, family))
+            .sum();
         largest + self.parallel_compaction_bytes.min(on_disk)
     }
 
@@ -379,7 +385,7 @@ impl StateDb for RocksState {
     }
 
     fn unflushed_bytes(&self) -> u64 {
-        self.unflushed.load(Ordering::Relaxed)
+        self.unflushed_bytes.load(Ordering::Relaxed)
     }
 
     fn set_clocks(&self, clocks: Vec<ReplicaClock>) {
@@ -395,10 +401,11 @@ impl StateDb for RocksState {
         table: StateTable,
         pairs: &mut dyn Iterator<Item = Result<KeyValue, Error>>,
     ) -> Result<(), Error> {
-        let dir = self
-            .directory
-            .ingest_dir()
-            .join(self.ingests.fetch_add(1, Ordering::Relaxed).to_string());
+        let dir = self.directory.ingest_dir().join(
+            self.next_ingest_number
+                .fetch_add(1, Ordering::Relaxed)
+                .to_string(),
+        );
         fs::create_dir_all(&dir).map_err(|error| Error::io("make the ingest directory", error))?;
 
         let loaded = self

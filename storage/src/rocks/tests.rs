@@ -479,7 +479,7 @@ fn a_log_without_one_of_its_files_or_the_end_of_an_older_one_is_not_opened() {
     let dir = tempfile::tempdir().unwrap();
     let options = OpenOptions::default();
     let memory = StoreMemory::new(options.memory_bytes, options.disk);
-    let directory = Arc::new(LockedDirectory::claim(dir.path()).unwrap());
+    let directory = Arc::new(LockedDirectory::lock(dir.path()).unwrap());
     let log = RocksLog::open(directory, &memory, &options).unwrap();
     let mut without_vote = Vec::new();
     for index in 1..=3 {
@@ -551,7 +551,7 @@ fn a_compaction_removes_rows_that_expired_over_an_hour_ago_by_both_clocks() {
     let dir = tempfile::tempdir().unwrap();
     let options = OpenOptions::default();
     let memory = StoreMemory::new(options.memory_bytes, options.disk);
-    let directory = Arc::new(LockedDirectory::claim(dir.path()).unwrap());
+    let directory = Arc::new(LockedDirectory::lock(dir.path()).unwrap());
     let state = RocksState::open(directory, &memory, &options).unwrap();
     let actor = ActorKey::new("default", "cat", "hobbit");
     let hour = 3_600;
@@ -915,7 +915,7 @@ fn reading_everything_finds_a_changed_byte() {
 #[test]
 fn a_stalled_write_holds_up_no_other_task_of_its_thread() {
     let (dir, options) = (tempfile::tempdir().unwrap(), OpenOptions::default());
-    let directory = Arc::new(LockedDirectory::claim(dir.path()).unwrap());
+    let directory = Arc::new(LockedDirectory::lock(dir.path()).unwrap());
     let memory = StoreMemory::new(options.memory_bytes, options.disk);
     let state = Arc::new(RocksState::open(directory, &memory, &options).unwrap());
     let put = |value: &'static str| {

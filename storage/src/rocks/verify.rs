@@ -41,12 +41,12 @@ pub fn read_all(
 fn read_with_retries(
     mut read: impl FnMut() -> Result<(), rocksdb::Error>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let mut last = None;
+    let mut previous_error = None;
     for _ in 0..MAX_ATTEMPTS {
         match read() {
             Ok(()) => return Ok(()),
-            Err(error) if last.as_ref() == Some(&error) => return Err(error.into()),
-            Err(error) => last = Some(error),
+            Err(error) if previous_error.as_ref() == Some(&error) => return Err(error.into()),
+            Err(error) => previous_error = Some(error),
         }
     }
     Err("the files were replaced while they were read".into())

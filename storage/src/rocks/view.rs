@@ -80,7 +80,10 @@ impl StateView for StateSnapshot {
 
 impl StateView for RocksStateInner {
     fn get(&self, table: StateTable, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        convert_row(self.db.get_cf_opt(self.family(table), key, &self.read))
+        convert_row(
+            self.db
+                .get_cf_opt(self.family(table), key, &self.read_options),
+        )
     }
 
     fn visit(
@@ -116,7 +119,7 @@ impl RocksStateInner {
     ) -> Result<CacheLookup<Option<Bytes>>, Error> {
         match self
             .db
-            .get_cf_opt(self.family(table), key, &self.cached_read)
+            .get_cf_opt(self.family(table), key, &self.cached_read_options)
         {
             Err(error) if error.kind() == ErrorKind::Incomplete => Ok(CacheLookup::Miss),
             row => convert_row(row).map(CacheLookup::Hit),

@@ -34,9 +34,9 @@ const LAST: u8 = 4;
 /// The result of scanning one file of the log.
 #[derive(Debug, PartialEq, Eq)]
 enum WalContent {
-    /// Complete batches up to `end`, then an incomplete one of `rest` bytes, and then any number of
+    /// Complete batches up to `end`, then an incomplete one of `incomplete_bytes` bytes, and then any number of
     /// zeros.
-    Intact { end: usize, rest: usize },
+    Intact { end: usize, incomplete_bytes: usize },
     /// Complete batches follow a part that cannot be read.
     Corrupt { offset: usize },
 }
@@ -55,21 +55,24 @@ pub fn repair_end(directory: &Path) -> Result<(), Error> {
 
     for (index, file) in files.iter().enumerate() {
         let bytes = fs::read(file).map_err(to_error)?;
-        let (end, rest) = match scan_batches(&bytes) {
-            WalContent::Intact { end, rest } => (end, rest),
+        let (end, incomplete_bytes) = match scan_batches(&bytes) {
+            WalContent::Intact {
+                end,
+                incomplete_bytes,
+            } => (end, incomplete_bytes),
             WalContent::Corrupt { offset } => return Err(corruption_error(file, offset)),
         };
         if end == bytes.len() {
             continue;
         }
 
-        if rest > 0 {
+        if incomplete_bytes > 0 {
             // Later commits are in the next file, so this one was complete.
             if index + 1 < files.len() {
                 return Err(corruption_error(file, end));
             }
             tracing::warn!(
-                file = %file.display(), at = end, bytes = rest,
+                file = %file.display(), at = end, bytes = incomplete_bytes,
                 "the last write of the log is incomplete and is cut off: a crash has interrupted \
                  it, or the disk has changed it"
             );
@@ -152,15 +155,18 @@ fn scan_batches(bytes: &[u8]) -> WalContent {
     while let Some(next) = batch_end(bytes, end) {
         end = next;
     }
-    let rest = bytes[end..]
+    let incomplete_bytes = bytes[end..]
         .iter()
         .rposition(|byte| *byte != 0)
         .map_or(0, |last| last + 1);
 
     // Inside a block, a corrupt length hides where the next fragment begins.
-    match (end + 1..end + rest).any(|offset| batch_end(bytes, offset).is_some()) {
+    match (end + 1..end + incomplete_bytes).any(|offset| batch_end(bytes, offset).is_some()) {
         true => WalContent::Corrupt { offset: end },
-        false => WalContent::Intact { end, rest },
+        false => WalContent::Intact {
+            end,
+            incomplete_bytes,
+        },
     }
 }
 
@@ -270,13 +276,13 @@ mod tests {
             scan_batches(&whole),
             WalContent::Intact {
                 end: ends[3],
-                rest: 0
+                incomplete_bytes: 0
             }
         );
         for length in (ends[2] + 1..ends[3]).step_by(97) {
             let expected = WalContent::Intact {
                 end: ends[2],
-                rest: length - ends[2],
+                incomplete_bytes: length - ends[2],
             };
             assert_eq!(
                 scan_batches(&whole[..length]),
@@ -290,7 +296,7 @@ mod tests {
             scan_batches(&padded),
             WalContent::Intact {
                 end: ends[3],
-                rest: 0
+                incomplete_bytes: 0
             }
         );
         padded[ends[3] - 10..].fill(0);
@@ -298,7 +304,7 @@ mod tests {
             scan_batches(&padded),
             WalContent::Intact {
                 end: ends[2],
-                rest: ends[3] - 10 - ends[2]
+                incomplete_bytes: ends[3] - 10 - ends[2]
             }
         );
         // The disk may have written the end of the batch and not its middle.
@@ -338,7 +344,7 @@ mod tests {
                     true => WalContent::Corrupt { offset: begin },
                     false => WalContent::Intact {
                         end: ends[2],
-                        rest: whole.len() - ends[2],
+                        incomplete_bytes: whole.len() - ends[2],
                     },
                 };
                 assert_eq!(scan_batches(&changed), expected, "byte {at}, bit {bit}");

@@ -24,7 +24,7 @@ const COOLDOWN_BATCHES: u32 = 2;
 pub(super) struct GatherPolicy {
     /// The moving average of the time of a commit.
     average_sync: Duration,
-    is_loaded: bool,
+    is_under_load: bool,
     /// The number of further batches that do not wait.
     cooldown: u32,
 }
@@ -32,7 +32,7 @@ pub(super) struct GatherPolicy {
 impl GatherPolicy {
     /// The minimum time between the beginning of the last batch and that of the next one.
     pub fn period(&self) -> Duration {
-        if self.is_loaded && self.cooldown == 0 {
+        if self.is_under_load && self.cooldown == 0 {
             MAX_PERIOD.min(self.average_sync * SYNCS_PER_PERIOD)
         } else {
             Duration::ZERO
@@ -43,7 +43,7 @@ impl GatherPolicy {
     /// the second half of its wait, if it waited.
     pub fn record_commit(&mut self, writes: usize, late_writes: Option<usize>, elapsed: Duration) {
         self.average_sync = (self.average_sync * 7 + elapsed.min(MAX_PERIOD)) / 8;
-        self.is_loaded = writes >= LOAD_THRESHOLD;
+        self.is_under_load = writes >= LOAD_THRESHOLD;
 
         // A few clients that all wait for this batch send nothing more. The wait only slows them
         // down.

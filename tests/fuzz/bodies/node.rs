@@ -24,13 +24,13 @@ use callboard_api::fuzzing::route;
 use callboard_app::fuzzing::{StreamRequest, parse_response};
 use callboard_app::header_filter::{filter_request, filter_response, is_hop_by_hop};
 use callboard_app::method::{InvokedMethod, RequestedMethod};
-use callboard_app::path::{push_method, push_segment, push_verbatim};
+use callboard_app::path::{push_keeping_escapes, push_method, push_segment};
 use callboard_base::compute::ComputePool;
 use callboard_base::tasks::Tasks;
 use callboard_handler::cursor::{cursor_from_parts, decode_cursor};
 use callboard_handler::query::QueryParameters;
 use callboard_http::body::Body;
-use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
+use callboard_http::client::http1::{ALWAYS_OPEN, Http1Pool, PoolLimits};
 use callboard_http::client::net::ServerAddress;
 use callboard_http::escaping::{PlusMeaning, UnescapeError, clean, is_url, percent_decode};
 use callboard_http::fuzzing::{
@@ -41,7 +41,7 @@ use callboard_http::server::{
     HttpServer, RequestHandler, ResponseFuture, ServedResponse, ServerLimits, ServerProtocols,
 };
 use callboard_http::trace_context::{BAGGAGE, SpanContext, TRACEPARENT, TRACESTATE, accept};
-use callboard_invoke::fuzzing::{ExternalClient, join_url, resolve, wants_events};
+use callboard_invoke::fuzzing::{ExternalClient, join_url, resolve_location, wants_events};
 use callboard_invoke::target::{APP_ID, InvokeTarget, RequestedTarget, find, parse};
 use callboard_machine::partition::ActorOp;
 use callboard_os::checksum;
@@ -378,7 +378,7 @@ pub fn invoke_url(data: &[u8]) {
         return;
     };
     let external = ExternalClient::default();
-    for url in [Some(&url), resolve(&url, location).as_ref()]
+    for url in [Some(&url), resolve_location(&url, location).as_ref()]
         .into_iter()
         .flatten()
     {
@@ -472,7 +472,7 @@ pub fn app_path(data: &[u8]) {
             Ok(text.as_bytes())
         );
     }
-    push_verbatim(&mut verbatim, data);
+    push_keeping_escapes(&mut verbatim, data);
     for path in [segment, method, verbatim] {
         let is_uri = path
             .parse::<Uri>()
@@ -497,10 +497,10 @@ pub fn app_answer(data: &[u8]) {
         let pool = Http1Pool::new(
             address,
             PoolLimits {
-                connections: 1,
-                idle: 1,
+                max_connections: 1,
+                max_idle: 1,
                 idle_timeout: IN_TIME,
-                head: 4 << 10,
+                max_head_bytes: 4 << 10,
             },
         );
         let responses = async {
@@ -515,7 +515,7 @@ pub fn app_answer(data: &[u8]) {
                 .header(HOST, "app")
                 .body(Body::empty())
                 .expect("a request");
-            let Ok(response) = pool.send(request, OPEN).await else {
+            let Ok(response) = pool.send(request, ALWAYS_OPEN).await else {
                 return;
             };
             if let Ok(whole) = response.into_body().collect(MAX_BODY).await {

@@ -10,10 +10,10 @@ use callboard_machine::partition::{
     StoredReminder,
 };
 use callboard_raft::fuzzing::{
-    ClockRecord, CopyRecord, DroppedCount, EntryPayload, LiveHeader, LogId, LogProposal, MetaRules,
-    PartitionRules, RaftEntry, RegistryRules, ReplicaPrefixes, ReplicaRecord, ReplicaResponse,
-    SnapshotChunk, SnapshotChunks, StateMachine, StoredMembership, Vote, WriteBatch,
-    decode_message, decode_meta_row, encode_meta_row, export, receive,
+    ClockRecord, CopyRecord, DroppedCount, EntryPayload, LiveHeader, LogId, LogProposal,
+    MetaMachine, PartitionMachine, RaftEntry, RegistryMachine, ReplicaPrefixes, ReplicaRecord,
+    ReplicaResponse, SnapshotChunk, SnapshotChunks, StateMachine, StoredMembership, Vote,
+    WriteBatch, decode_message, decode_meta_row, encode_meta_row, export, receive,
 };
 use callboard_raft::{ApplyObserver, MetaUpdate, RegistryUpdate, Storable};
 use callboard_storage::{MemoryDisk, StateDb};
@@ -108,14 +108,14 @@ pub fn raft_apply(data: &[u8]) {
     let db: Arc<dyn StateDb> = MemoryDisk::new().open().state;
     let empty = || {
         let partition =
-            PartitionRules::new(PartitionId(0), LiveHeader::new(), Arc::new(NoObserver));
+            PartitionMachine::new(PartitionId(0), LiveHeader::new(), Arc::new(NoObserver));
         (
             StateMachine::Partition(partition),
-            StateMachine::Meta(Box::new(MetaRules::new(Arc::default()))),
+            StateMachine::Meta(Box::new(MetaMachine::new(Arc::default()))),
         )
     };
     let (mut partition, mut meta) = empty();
-    let mut registry = StateMachine::Registry(RegistryRules::new(Arc::default()));
+    let mut registry = StateMachine::Registry(RegistryMachine::new(Arc::default()));
     let mut rows = WriteBatch::new(db.clone());
     for (index, piece) in (1..).zip(pieces(data)) {
         let Ok(EntryPayload::Normal(proposal)) =
@@ -135,7 +135,7 @@ pub fn raft_apply(data: &[u8]) {
             &proposal,
         );
         assert!(response.is_ok(), "{response:?}");
-        rules.committed(index);
+        rules.publish_stored(index);
     }
     assert!(db.write(rows.take()).is_ok());
     let mut stored = empty();

@@ -99,7 +99,7 @@ pub fn nacos_messages(data: &[u8]) {
                 .filter_map(|change| NacosSubject::from_change(change, &registry.store))
                 .count();
             match response.status.is_success() {
-                true => Ok(operation.fields(&name, response.body, Default::default())),
+                true => Ok(operation.response_fields(&name, response.body, Default::default())),
                 false => Err(response.into()),
             }
         });
@@ -177,7 +177,10 @@ fn check_requests(mut registry: MemoryRegistry, token: Option<&HeaderValue>, dat
         check_answer(&request, &response);
         check_watchers(&registry, &changes);
         if let Some(poll) = poll {
-            let _ = changes.iter().filter(|change| poll.ends(change)).count();
+            let _ = changes
+                .iter()
+                .filter(|change| poll.is_ended_by(change))
+                .count();
         }
     }
     assert_eq!(

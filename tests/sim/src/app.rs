@@ -190,7 +190,7 @@ impl SimApp {
         let (world, data) = (&self.world, &event["data"]);
         let Some((publisher, number)) = data["publisher"].as_u64().zip(data["number"].as_u64())
         else {
-            world.events.lock().running.insert(group);
+            world.events.lock().started_groups.insert(group);
             return Some(json!({}));
         };
 

@@ -50,7 +50,7 @@ pub struct Machine {
     /// Whether the node is suspended, as by SIGSTOP.
     pub is_paused: bool,
     /// Whether the node is allowed to exit with an error.
-    pub may_refuse: bool,
+    pub may_exit_with_error: bool,
     /// Whether the node's log has lost its tail. The node may then restart by itself, also after
     /// the faults, to replace its data.
     pub may_reset: bool,
@@ -300,7 +300,7 @@ impl SimCluster {
             };
 
             machine::enter(host, *clock);
-            disk::with(host, disk::Disk::end_sync);
+            disk::with(host, disk::Disk::end_sync_if_due);
             let ended = node.process.run();
             disk::with(host, disk::Disk::begin_sync);
             if let Some(result) = ended {
@@ -316,8 +316,9 @@ impl SimCluster {
 
     fn on_exit(&mut self, host: Host, result: Result<u8, String>, restarts: bool) -> Verdict {
         tracing::info!("node {host} exits with {result:?}");
-        let is_expected =
-            restarts || self.machines[host].may_refuse || self.is_stopping(host) && result.is_ok();
+        let is_expected = restarts
+            || self.machines[host].may_exit_with_error
+            || self.is_stopping(host) && result.is_ok();
         self.end(host, ProcessEnd::Exit);
         if restarts {
             self.start(host);

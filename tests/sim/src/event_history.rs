@@ -47,7 +47,7 @@ pub struct IncrementBatch {
 
 impl IncrementBatch {
     /// Returns whether the stored `count` is final. Fails if an event has taken effect twice.
-    pub fn is_counted(self, count: u64) -> Verdict<bool> {
+    pub fn is_final_count(self, count: u64) -> Verdict<bool> {
         if count > self.size {
             return Err(format!(
                 "{} events have added {count} to an actor",
@@ -61,7 +61,7 @@ impl IncrementBatch {
 #[derive(Default)]
 pub struct EventHistory {
     /// The groups that have received an event.
-    pub running: BTreeSet<String>,
+    pub started_groups: BTreeSet<String>,
     /// The number of orders that each publisher has sent.
     pub sent: BTreeMap<u64, u64>,
     /// The number of orders acknowledged with 204.
@@ -174,7 +174,7 @@ mod tests {
                 is_acknowledged,
                 written: 0,
             };
-            let judged = [0, 1, 2, 3].map(|count| request.is_counted(count).ok());
+            let judged = [0, 1, 2, 3].map(|count| request.is_final_count(count).ok());
             assert_eq!(judged, [expected, Some(false), Some(true), None]);
         }
     }

@@ -25,7 +25,7 @@ pub struct History {
     /// For each actor, the values that are known to have been stored, in their order.
     paths: BTreeMap<String, Vec<WriteId>>,
     /// The numbers of the calls whose handlers have begun.
-    begun: BTreeSet<u64>,
+    begun_calls: BTreeSet<u64>,
     reminders: BTreeMap<String, Schedule>,
 }
 
@@ -55,7 +55,7 @@ impl History {
     /// Records that the handler of `call` begins, and fails if it has run before. No client retries
     /// a call, so Callboard must never repeat one either.
     pub fn record_call(&mut self, call: u64) -> Verdict {
-        if self.begun.insert(call) {
+        if self.begun_calls.insert(call) {
             Ok(())
         } else {
             Err(format!("call {call} runs a second time"))

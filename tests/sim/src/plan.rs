@@ -192,7 +192,7 @@ impl Plan {
             scenario,
             Scenario::SplitCrashes | Scenario::SleepThroughSplits
         );
-        let splits = match seed {
+        let will_split = match seed {
             ..LONG_TURNS | EVENTS..SPLITS => false,
             LONG_TURNS..EVENTS => seed % 8 < 4 && !seed.is_multiple_of(4),
             SPLITS..WORKFLOWS => true,
@@ -210,7 +210,7 @@ impl Plan {
         };
         let partitions = if is_split_scenario { 1 } else { partitions };
         let per_partition = rng.between(1, 2) as usize;
-        let (ranges, per_partition) = if splits {
+        let (partitions_after_splits, per_partition) = if will_split {
             (4 * partitions, 1)
         } else {
             (partitions, per_partition)
@@ -226,8 +226,8 @@ impl Plan {
                 0
             },
             partitions,
-            auto_split: splits && !is_split_scenario && seed % 7 < 2,
-            has_splits: splits && !is_split_scenario,
+            auto_split: will_split && !is_split_scenario && seed % 7 < 2,
+            has_splits: will_split && !is_split_scenario,
             replicas,
             reads: if rng.one_in(6) { "index" } else { "lease" },
             kept_entries: if rng.one_in(2) { rng.between(1, 40) } else { 0 },
@@ -237,7 +237,7 @@ impl Plan {
                 background_flush,
             },
             delay: Duration::from_millis(DELAYS[seed as usize % DELAYS.len()]),
-            actors: actor_ids(ranges, per_partition),
+            actors: actor_ids(partitions_after_splits, per_partition),
             clients: if is_ports_scenario {
                 1
             } else {
@@ -337,13 +337,13 @@ fn pick_cluster_size(scenario: Scenario, rng: &mut Random) -> (usize, u32) {
 /// Returns `per_partition` actor ids for each of `partitions` partitions.
 fn actor_ids(partitions: u32, per_partition: usize) -> Vec<String> {
     let ids = (0..partitions).map(PartitionId).flat_map(|partition| {
-        let is_in = move |id: &String| {
+        let is_in_partition = move |id: &String| {
             let key = ActorKey::new("default", ACTOR_TYPE, id.as_str());
             PartitionMap::new(partitions).partition_for(&key) == partition
         };
         (0..)
             .map(|number| format!("cat-{number}"))
-            .filter(is_in)
+            .filter(is_in_partition)
             .take(per_partition)
     });
     ids.collect()

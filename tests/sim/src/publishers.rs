@@ -26,7 +26,7 @@ const INCREMENT_PUBLISHERS: u64 = 2;
 /// change of the owner.
 const DELAYS: [Option<u64>; 6] = [None, Some(5), None, Some(900), None, Some(8_000)];
 /// The metadata that delays an event.
-const DUE_AT: &str = "ScheduledEnqueueTimeUtc";
+const DUE_AT_METADATA_KEY: &str = "ScheduledEnqueueTimeUtc";
 /// How long to wait for progress. It exceeds the maximum retry backoff, which is a minute.
 const STALL_TIMEOUT: Duration = Duration::from_secs(70);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -47,7 +47,7 @@ impl RunningPublishers {
         };
 
         let deadline = now() + STALL_TIMEOUT;
-        while cluster.world.events.lock().running.len() < GROUPS.len() {
+        while cluster.world.events.lock().started_groups.len() < GROUPS.len() {
             if now() >= deadline {
                 return Err("a group gets no event after the start".to_owned());
             }
@@ -73,17 +73,17 @@ impl RunningPublishers {
 
         let world = cluster.world.clone();
         let missing = || world.events.lock().missing();
-        let mut last = missing();
-        let mut since = now();
-        while last != (0, 0) {
+        let mut last_missing = missing();
+        let mut last_progress_at = now();
+        while last_missing != (0, 0) {
             cluster.run_for(POLL_INTERVAL)?;
-            if missing() != last {
-                last = missing();
-                since = now();
-            } else if now() - since >= STALL_TIMEOUT {
+            if missing() != last_missing {
+                last_missing = missing();
+                last_progress_at = now();
+            } else if now() - last_progress_at >= STALL_TIMEOUT {
                 return Err(format!(
                     "{} deliveries of orders and {} ones do not come",
-                    last.0, last.1
+                    last_missing.0, last_missing.1
                 ));
             }
         }
@@ -150,7 +150,7 @@ fn expect_counts(cluster: &mut SimCluster) -> Verdict {
             loop {
                 let response = request::send(host, &request_line, None, Value::Null).await;
                 let count = response.as_ref().and_then(stored_value);
-                if count.map_or(Ok(false), |count| request.is_counted(count))? {
+                if count.map_or(Ok(false), |count| request.is_final_count(count))? {
                     break;
                 }
                 if now() >= deadline {
@@ -249,13 +249,13 @@ impl SimPublisher {
         let (request_line, body) = publish_request(topic, events);
         let may_crash = world.is_rough() || world.plan.scenario == Scenario::EventCrashes;
         let crashes = may_crash && world.with_rng(|rng| rng.one_in(10));
-        let limit = if crashes {
+        let time_limit = if crashes {
             world.with_rng(|rng| rng.millis(1, 15))
         } else {
             clients::TIMEOUT
         };
 
-        let response = timeout(limit, request::send(host, &request_line, None, body)).await;
+        let response = timeout(time_limit, request::send(host, &request_line, None, body)).await;
         tracing::debug!("{request_line} at {host}: {response:?}");
         let is_acknowledged = matches!(&response, Ok(Some(response)) if response.status == 204);
         if !is_acknowledged && !crashes {
@@ -275,7 +275,7 @@ fn with_metadata(key: Option<String>, mut data: Value) -> (BTreeMap<&'static str
     metadata.extend(key.map(|key| ("partitionKey", key)));
     if let Some(delay) = data["delayMillis"].as_u64() {
         let due = now() + Duration::from_millis(delay);
-        metadata.insert(DUE_AT, rfc3339(wall_at(due)));
+        metadata.insert(DUE_AT_METADATA_KEY, rfc3339(wall_at(due)));
         data["dueMillis"] = json!(due.as_millis() as u64);
     }
     (metadata, data)

@@ -30,16 +30,16 @@ impl Response {
     }
 }
 
-/// Sends a request to the node of `host` on a new connection. `line` is a method and a path.
+/// Sends a request to the node of `host` on a new connection. `request_line` is a method and a path.
 ///
 /// Returns `None` if the connection was refused or lost. Dropping the future closes it.
 pub async fn send(
     host: Host,
-    line: &str,
+    request_line: &str,
     header: Option<(&str, &str)>,
     body: Value,
 ) -> Option<Response> {
-    let (method, path) = line.split_once(' ').expect("a method and a path");
+    let (method, path) = request_line.split_once(' ').expect("a method and a path");
     let mut request = Request::builder()
         .method(method)
         .uri(path)

@@ -168,7 +168,7 @@ fn form_cluster(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     Ok(())
 }
 
-fn may_fail(status: &Value) -> bool {
+fn tolerates_node_failure(status: &Value) -> bool {
     status["mayFail"].as_u64() > Some(0)
 }
 
@@ -192,7 +192,7 @@ pub fn settle(cluster: &mut SimCluster) -> Verdict {
                 && status["moves"] == 0
                 && splits::are_finished(status)
                 && status["partitions"]["unowned"] == serde_json::json!([])
-                && (may_fail(status) || !has_spare)
+                && (tolerates_node_failure(status) || !has_spare)
         },
     )
 }
@@ -207,8 +207,9 @@ fn planned_moves(cluster: &mut SimCluster) -> Verdict {
         if running.len() == world.plan.nodes && world.with_rng(|rng| rng.one_in(2)) {
             host = world.plan.nodes;
         } else {
-            let has_fourth = running.len() > world.plan.nodes && !world.plan.joins_as_gateway;
-            if has_fourth && world.with_rng(|rng| rng.one_in(2)) {
+            let has_fourth_storage_node =
+                running.len() > world.plan.nodes && !world.plan.joins_as_gateway;
+            if has_fourth_storage_node && world.with_rng(|rng| rng.one_in(2)) {
                 let drained = cluster.block_on(SimCluster::operator_request(
                     host,
                     "POST",
@@ -217,7 +218,12 @@ fn planned_moves(cluster: &mut SimCluster) -> Verdict {
                 tracing::info!("node {host} is drained: {drained:?}");
             }
 
-            cluster.await_status(host, SETTLE_TIMEOUT, "a node may be stopped", may_fail)?;
+            cluster.await_status(
+                host,
+                SETTLE_TIMEOUT,
+                "a node may be stopped",
+                tolerates_node_failure,
+            )?;
             world.client_hosts.lock().remove(&host);
             cluster.run_for(Duration::from_millis(5))?;
             cluster.terminate(host);
@@ -358,22 +364,25 @@ fn one_may_fail(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     fault.begin(cluster);
     cluster.run_for(DETECTION_TIME + world.with_rng(|rng| rng.millis(0, 2_000)))?;
 
-    let mut is_proven = false;
+    let mut has_tested_node_loss = false;
     for host in hosts {
-        if !is_proven && !cluster.machines[*host].is_paused && may_fail(&cluster.status(*host)?) {
+        if !has_tested_node_loss
+            && !cluster.machines[*host].is_paused
+            && tolerates_node_failure(&cluster.status(*host)?)
+        {
             expect_survives_node_loss(cluster, hosts)?;
-            is_proven = true;
+            has_tested_node_loss = true;
         }
     }
 
     fault.end(cluster);
-    if !is_proven {
+    if !has_tested_node_loss {
         let observer = *world.with_rng(|rng| rng.pick(hosts)).expect("a node");
         cluster.await_status(
             observer,
             SETTLE_TIMEOUT,
             "one node may fail again",
-            may_fail,
+            tolerates_node_failure,
         )?;
         expect_survives_node_loss(cluster, hosts)?;
     }

@@ -27,9 +27,9 @@ const MAX_FAILURES: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs `seed` in a new process of this test program, whose test `test` must call [`run_if_child`].
-/// Returns a summary line, which includes a hash of all network traffic, and the log. `filter` has
+/// Returns a summary line, which includes a hash of all network traffic, and the log. `log_filter` has
 /// the syntax of `CALLBOARD_LOG`.
-pub fn run(test: &str, seed: u64, filter: &str) -> (Verdict<String>, String) {
+pub fn run(test: &str, seed: u64, log_filter: &str) -> (Verdict<String>, String) {
     // A sync of a small file would take most of the time on a real disk.
     let directory = tempfile::tempdir_in("/dev/shm")
         .or_else(|_| tempfile::tempdir())
@@ -44,7 +44,7 @@ pub fn run(test: &str, seed: u64, filter: &str) -> (Verdict<String>, String) {
         .env("HOME", directory.path())
         .env("TMPDIR", directory.path());
     command
-        .env("CALLBOARD_LOG", filter)
+        .env("CALLBOARD_LOG", log_filter)
         .stderr(File::create(directory.path().join("log")).expect("make a file"));
 
     let mut child = command
@@ -136,7 +136,7 @@ pub fn run_if_child() {
 
 fn simulate(seed: u64) {
     std::panic::set_hook(Box::new(|panic| {
-        finish(&format!("at {:?}: {panic}", now()))
+        exit_with_result(&format!("at {:?}: {panic}", now()))
     }));
 
     let world = Arc::new(World::new(seed));
@@ -146,7 +146,7 @@ fn simulate(seed: u64) {
 
     let scenario = world.plan.scenario;
     if let Err(violation) = scenarios::run(&mut cluster) {
-        finish(&format!("{scenario:?}, at {:?}: {violation}", now()));
+        exit_with_result(&format!("{scenario:?}, at {:?}: {violation}", now()));
     }
 
     let clients = &cluster.clients;
@@ -172,14 +172,14 @@ fn simulate(seed: u64) {
         .unwrap_or_default();
 
     let digest = network::state().digest;
-    finish(&format!(
+    exit_with_result(&format!(
         "ok {scenario:?}: {succeeded} calls answered and {failed} not, {writes} writes and \
          {occurrences} occurrences of reminders in {:?}{events}{workflows}; hash {digest:016x}",
         now()
     ));
 }
 
-fn finish(result: &str) -> ! {
+fn exit_with_result(result: &str) -> ! {
     std::fs::write(Path::new(RESULT_FILE), result).expect("write the result");
     std::process::exit(0)
 }

@@ -76,29 +76,29 @@ impl WorkflowClients {
 /// wake instances that were forgotten.
 pub fn workflow_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let world = cluster.world.clone();
-    let all = cluster.running();
+    let running_hosts = cluster.running();
     let victim = *world.with_rng(|rng| rng.pick(hosts)).expect("a node");
     let mut crashes = [
         vec![Fault::KillApp(victim)],
         vec![Fault::Crash(vec![victim], ProcessEnd::Kill)],
-        vec![Fault::Crash(all.clone(), ProcessEnd::PowerCut)],
-        all.iter().copied().map(Fault::KillApp).collect(),
-        vec![Fault::Crash(all, ProcessEnd::Kill)],
+        vec![Fault::Crash(running_hosts.clone(), ProcessEnd::PowerCut)],
+        running_hosts.iter().copied().map(Fault::KillApp).collect(),
+        vec![Fault::Crash(running_hosts, ProcessEnd::Kill)],
     ];
     let first = world.with_rng(|rng| rng.below(crashes.len() as u64));
     crashes.rotate_left(first as usize);
 
     // The disks hang for a moment, so each crash meets steps that are decided and not committed.
-    let hanging: Vec<_> = hosts
+    let hanging_disks: Vec<_> = hosts
         .iter()
         .map(|host| Fault::SlowDisk(*host, Duration::MAX))
         .collect();
     for crash in crashes {
         cluster.run_for(Duration::from_secs(2))?;
-        hanging.iter().for_each(|fault| fault.begin(cluster));
+        hanging_disks.iter().for_each(|fault| fault.begin(cluster));
         cluster.run_for(world.with_rng(|rng| rng.millis(100, 500)))?;
         crash.iter().for_each(|fault| fault.begin(cluster));
-        hanging.iter().for_each(|fault| fault.end(cluster));
+        hanging_disks.iter().for_each(|fault| fault.end(cluster));
         cluster.run_for(world.with_rng(faults::random_duration))?;
         crash.iter().for_each(|fault| fault.end(cluster));
         cluster.expect_service(

@@ -18,12 +18,12 @@ pub struct Call {
     pub headers: HeaderMap,
     pub body: Bytes,
     /// When its head arrived.
-    pub begun: Instant,
-    /// The wall-clock time of `begun`. Unlike `begun`, it is affected by clock changes.
-    pub arrived: DateTime<Utc>,
+    pub started_at: Instant,
+    /// The wall-clock time of `started_at`. Unlike `started_at`, it is affected by clock changes.
+    pub wall_time: DateTime<Utc>,
     /// When its response was ready; `None` while the handler runs, or if the peer disconnected
     /// first.
-    pub ended: Option<Instant>,
+    pub ended_at: Option<Instant>,
 }
 
 impl Call {
@@ -35,9 +35,9 @@ impl Call {
             version: head.version,
             headers: head.headers.clone(),
             body: Bytes::new(),
-            begun: Instant::now(),
-            arrived: Utc::now(),
-            ended: None,
+            started_at: Instant::now(),
+            wall_time: Utc::now(),
+            ended_at: None,
         }
     }
 

@@ -48,19 +48,19 @@ pub(super) enum ServingMode {
     Script(Script),
 }
 
-pub(super) struct Inner {
+pub(super) struct TestAppState {
     pub(super) mode: ServingMode,
     pub(super) config: Mutex<Value>,
     pub(super) calls: Mutex<Vec<Call>>,
     /// Path prefixes and their handlers. The last match wins.
     pub(super) routes: Mutex<Vec<(String, Arc<Route>)>>,
-    pub(super) connections: AtomicUsize,
-    pub(super) accepted: AtomicUsize,
+    pub(super) open_connections: AtomicUsize,
+    pub(super) accepted_connections: AtomicUsize,
     pub(super) closing: Notify,
-    pub(super) closed: AtomicBool,
+    pub(super) is_port_closed: AtomicBool,
 }
 
-impl Inner {
+impl TestAppState {
     /// Records a call, and returns its index.
     fn record(&self, call: Call) -> usize {
         let mut calls = self.calls.lock();
@@ -69,34 +69,40 @@ impl Inner {
     }
 
     /// Records that the response to the call at `index` is ready.
-    fn record_response(&self, index: usize, begun: Instant) {
+    fn record_response(&self, index: usize, started_at: Instant) {
         // A test may have cleared the list meanwhile.
         let mut calls = self.calls.lock();
-        if let Some(call) = calls.get_mut(index).filter(|call| call.begun == begun) {
-            call.ended = Some(Instant::now());
+        if let Some(call) = calls
+            .get_mut(index)
+            .filter(|call| call.started_at == started_at)
+        {
+            call.ended_at = Some(Instant::now());
         }
     }
 }
 
 /// Counts a connection as open until it is dropped.
-struct AppConnectionGuard(Arc<Inner>);
+struct AppConnectionGuard(Arc<TestAppState>);
 
 impl AppConnectionGuard {
-    fn new(inner: Arc<Inner>) -> Self {
-        inner.connections.fetch_add(1, Ordering::SeqCst);
-        inner.accepted.fetch_add(1, Ordering::SeqCst);
+    fn new(inner: Arc<TestAppState>) -> Self {
+        inner.open_connections.fetch_add(1, Ordering::SeqCst);
+        inner.accepted_connections.fetch_add(1, Ordering::SeqCst);
         Self(inner)
     }
 }
 
 impl Drop for AppConnectionGuard {
     fn drop(&mut self) {
-        self.0.connections.fetch_sub(1, Ordering::SeqCst);
+        self.0.open_connections.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
 /// Binds `address` on the background runtime. Returns the bound address and the accept task.
-pub(super) async fn listen(address: SocketAddr, inner: Arc<Inner>) -> (SocketAddr, JoinHandle<()>) {
+pub(super) async fn listen(
+    address: SocketAddr,
+    inner: Arc<TestAppState>,
+) -> (SocketAddr, JoinHandle<()>) {
     let (address_sender, address_receiver) = tokio::sync::oneshot::channel();
     let accept_task = crate::background().spawn(async move {
         let listener = TcpListener::bind(address).await.expect("bind the app");
@@ -111,7 +117,7 @@ pub(super) async fn listen(address: SocketAddr, inner: Arc<Inner>) -> (SocketAdd
     )
 }
 
-async fn accept(listener: TcpListener, inner: Arc<Inner>) {
+async fn accept(listener: TcpListener, inner: Arc<TestAppState>) {
     // Dropped with this task, which ends every connection.
     let mut connections = tokio::task::JoinSet::new();
     loop {
@@ -144,7 +150,10 @@ async fn accept(listener: TcpListener, inner: Arc<Inner>) {
     while connections.join_next().await.is_some() {}
 }
 
-async fn serve(inner: &Arc<Inner>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
+async fn serve(
+    inner: &Arc<TestAppState>,
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+) {
     let service = service_fn(|request| handle(inner.clone(), request));
     let mut server = auto::Builder::new(TokioExecutor::new());
     server.http2().max_concurrent_streams(MAX_STREAMS);
@@ -153,7 +162,7 @@ async fn serve(inner: &Arc<Inner>, stream: impl AsyncRead + AsyncWrite + Unpin +
 
 /// Records a request and runs the handler for its path.
 async fn handle(
-    inner: Arc<Inner>,
+    inner: Arc<TestAppState>,
     request: Request<Incoming>,
 ) -> Result<Response<reply::Body>, Error> {
     let (head, body) = request.into_parts();
@@ -167,7 +176,7 @@ async fn handle(
             .map(|(_, route)| route.clone())
     };
 
-    let begun = call.begun;
+    let started_at = call.started_at;
     let version = call.version;
     let (index, reply) = match route.as_deref() {
         Some(Route::Stream(handler)) => {
@@ -185,9 +194,9 @@ async fn handle(
         }
     };
 
-    inner.record_response(index, begun);
+    inner.record_response(index, started_at);
     let mut response = reply.into_response()?;
-    if version < Version::HTTP_2 && inner.closed.load(Ordering::SeqCst) {
+    if version < Version::HTTP_2 && inner.is_port_closed.load(Ordering::SeqCst) {
         response
             .headers_mut()
             .insert(CONNECTION, HeaderValue::from_static("close"));
@@ -197,7 +206,7 @@ async fn handle(
 
 /// Reads one request, writes the raw response, and closes the connection.
 async fn serve_raw(
-    inner: &Inner,
+    inner: &TestAppState,
     mut stream: TcpStream,
     response: &RawResponse,
 ) -> Result<(), Error> {
@@ -211,7 +220,7 @@ async fn serve_raw(
         .body(())?
         .into_parts();
     let call = Call::from_head(&head);
-    let begun = call.begun;
+    let started_at = call.started_at;
     let index = inner.record(call);
 
     let bytes = match path {
@@ -232,14 +241,14 @@ async fn serve_raw(
 
     stream.write_all(&bytes).await?;
     stream.shutdown().await?;
-    inner.record_response(index, begun);
+    inner.record_response(index, started_at);
 
     // Read the rest. Otherwise the connection is reset when it closes, and the response is lost.
     while stream.read(&mut [0; 4096]).await? > 0 {}
     Ok(())
 }
 
-fn default_reply(inner: &Inner, path: &str) -> Reply {
+fn default_reply(inner: &TestAppState, path: &str) -> Reply {
     match path {
         "/dapr/config" => Reply::ok().json(&*inner.config.lock()),
         "/healthz" => Reply::ok(),

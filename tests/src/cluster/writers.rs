@@ -36,7 +36,7 @@ impl WriterLog {
 
     /// Reads the actor's state, and describes any transaction that is torn, lost or was never
     /// attempted.
-    pub(super) async fn compare(&self, address: SocketAddr, kind: &str) -> Vec<String> {
+    pub(super) async fn compare(&self, address: SocketAddr, actor_type: &str) -> Vec<String> {
         let Self {
             actor,
             attempted,
@@ -44,7 +44,7 @@ impl WriterLog {
         } = self;
         let session = Session::default();
         let read = async |key: &str| {
-            let path = format!("/v1.0/actors/{kind}/{actor}/state/{key}");
+            let path = format!("/v1.0/actors/{actor_type}/{actor}/state/{key}");
             let response = session.send(request(address, "GET", &path)).await;
             let response =
                 response.unwrap_or_else(|error| panic!("{path} through {address}: {error}"));
@@ -99,13 +99,13 @@ impl Writers {
     pub fn start(
         cluster: &Cluster,
         entry_nodes: &[usize],
-        kind: &'static str,
+        actor_type: &'static str,
         logs: Vec<WriterLog>,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let writers = logs.into_iter().enumerate().map(|(n, log)| {
             let address = cluster.node(entry_nodes[n % entry_nodes.len()]).http();
-            tokio::spawn(write(address, kind, log, stop.clone()))
+            tokio::spawn(write(address, actor_type, log, stop.clone()))
         });
         Self {
             writers: writers.collect(),
@@ -126,7 +126,7 @@ impl Writers {
 
 async fn write(
     address: SocketAddr,
-    kind: &str,
+    actor_type: &str,
     mut log: WriterLog,
     stop: Arc<AtomicBool>,
 ) -> WriterLog {
@@ -140,10 +140,10 @@ async fn write(
         let operations = json!([upsert("a"), upsert(&format!("k{n}")), upsert("b")]);
         let relay_request = relay_body(
             "PUT",
-            &format!("/v1.0/actors/{kind}/{actor}/state"),
+            &format!("/v1.0/actors/{actor_type}/{actor}/state"),
             operations,
         );
-        let path = format!("/v1.0/actors/{kind}/{actor}/method/relay");
+        let path = format!("/v1.0/actors/{actor_type}/{actor}/method/relay");
 
         // Any other response acknowledges nothing: the write may be stored or not.
         if let Ok(response) = session
@@ -168,13 +168,16 @@ pub fn acknowledged(logs: &[WriterLog]) -> usize {
 pub async fn until_written(
     cluster: &Cluster,
     entry_node: usize,
-    kind: &str,
+    actor_type: &str,
     actor: &str,
     before: u64,
 ) {
     let description = format!("{actor} is written to");
     eventually(TIMEOUT, &description, async || {
-        let response = cluster.node(entry_node).get_state(kind, actor, "a").await;
+        let response = cluster
+            .node(entry_node)
+            .get_state(actor_type, actor, "a")
+            .await;
         (response.status == 200
             && response
                 .json()

@@ -55,7 +55,7 @@ pub struct Setup {
     app: Option<SocketAddr>,
     invoked_as: InvokedAs,
     args: Vec<String>,
-    command: Vec<String>,
+    app_command: Vec<String>,
     envs: Vec<(String, String)>,
     /// A command in front of the binary's own: it prepares the process and then executes the
     /// binary.
@@ -67,10 +67,10 @@ pub struct Setup {
     pub(super) home: Arc<TempDir>,
     /// The user's home directory, if set. Other nodes of that user may share it.
     user_home: Option<PathBuf>,
-    pub(super) http: u16,
-    pub(super) grpc: u16,
-    pub(super) peer: u16,
-    pub(super) metrics: u16,
+    pub(super) http_port: u16,
+    pub(super) grpc_port: u16,
+    pub(super) peer_port: u16,
+    pub(super) metrics_port: u16,
     /// Whether partitions split automatically. See [`Setup::splitting`].
     auto_split: bool,
 }
@@ -88,7 +88,7 @@ impl Setup {
             app: None,
             invoked_as: InvokedAs::Run,
             args: Vec::new(),
-            command: Vec::new(),
+            app_command: Vec::new(),
             envs: Vec::new(),
             wrapper: Vec::new(),
             host: LOOPBACK,
@@ -100,10 +100,10 @@ impl Setup {
                     .expect("make a folder"),
             ),
             user_home: None,
-            http: ports::free(),
-            grpc: ports::free(),
-            peer: ports::free(),
-            metrics: ports::free(),
+            http_port: ports::free(),
+            grpc_port: ports::free(),
+            peer_port: ports::free(),
+            metrics_port: ports::free(),
             auto_split: false,
         }
     }
@@ -163,7 +163,7 @@ impl Setup {
 
     /// Makes the node start the app as a child process. `command` is passed after `--`.
     pub fn command(mut self, command: &[&str]) -> Self {
-        self.command = command.iter().map(|arg| (*arg).to_owned()).collect();
+        self.app_command = command.iter().map(|arg| (*arg).to_owned()).collect();
         self
     }
 
@@ -202,22 +202,22 @@ impl Setup {
 
     /// Sets the port on which the node listens for other nodes.
     pub fn peer_port(mut self, port: u16) -> Self {
-        self.peer = port;
+        self.peer_port = port;
         self
     }
 
     pub fn http_port(&self) -> u16 {
-        self.http
+        self.http_port
     }
 
     /// The address of the node's HTTP API.
     pub fn http(&self) -> SocketAddr {
-        SocketAddr::new(self.host, self.http)
+        SocketAddr::new(self.host, self.http_port)
     }
 
     /// The address on which the node listens for other nodes.
     pub fn peer(&self) -> SocketAddr {
-        SocketAddr::new(self.host, self.peer)
+        SocketAddr::new(self.host, self.peer_port)
     }
 
     /// The directory of this node's files, including those outside its data directory.
@@ -271,16 +271,16 @@ impl Setup {
 
     /// Starts the process without waiting for it to become healthy.
     pub fn spawn(self) -> Node {
-        DATA_DIRS.lock().insert(self.peer, self.data());
+        DATA_DIRS.lock().insert(self.peer_port, self.data());
         let log = self.home.path().join("log");
         let started = Instant::now();
         let process = Process::start(&mut self.command_line(), &log);
 
         Node {
             process,
-            started,
+            started_at: started,
             setup: self,
-            log,
+            log_path: log,
         }
     }
 
@@ -344,10 +344,10 @@ impl Setup {
         }
 
         for (flag, port) in [
-            ("--dapr-http-port", self.http),
-            ("--dapr-grpc-port", self.grpc),
-            ("--dapr-internal-grpc-port", self.peer),
-            ("--metrics-port", self.metrics),
+            ("--dapr-http-port", self.http_port),
+            ("--dapr-grpc-port", self.grpc_port),
+            ("--dapr-internal-grpc-port", self.peer_port),
+            ("--metrics-port", self.metrics_port),
         ] {
             command.arg(flag).arg(port.to_string());
         }
@@ -364,8 +364,8 @@ impl Setup {
         }
 
         command.args(&self.args);
-        if !self.command.is_empty() {
-            command.arg("--").args(&self.command);
+        if !self.app_command.is_empty() {
+            command.arg("--").args(&self.app_command);
         }
     }
 

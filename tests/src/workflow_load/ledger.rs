@@ -20,7 +20,7 @@ use crate::workflows::{decode, outline};
 pub struct WorkflowLedger {
     /// The acknowledged events, in order, of each instance that a client has tried to start.
     /// Indexed by instance number.
-    pub instances: Vec<Vec<u64>>,
+    pub acknowledged_events: Vec<Vec<u64>>,
     /// Descriptions of the failed client calls.
     pub failures: Vec<String>,
     /// The number of times that an activity ran again.
@@ -40,7 +40,7 @@ struct ObservedExecution {
 struct ObservedActivity {
     input: Option<String>,
     /// A stamp from the moment at which a result was first acknowledged.
-    acknowledged: Option<u64>,
+    acknowledged_stamp: Option<u64>,
 }
 
 impl WorkflowLedger {
@@ -111,7 +111,7 @@ impl WorkflowLedger {
                 task.task_id,
                 ObservedActivity {
                     input: task.input.clone(),
-                    acknowledged: None,
+                    acknowledged_stamp: None,
                 },
             );
         }
@@ -124,7 +124,7 @@ impl WorkflowLedger {
             .execution_activities(task)
             .get_mut(&task.task_id)
             .expect("the activity has run");
-        activity.acknowledged.get_or_insert(stamp);
+        activity.acknowledged_stamp.get_or_insert(stamp);
     }
 
     /// Checks that an instance started by a client ended with the right status and output.
@@ -156,7 +156,7 @@ impl WorkflowLedger {
             BTreeSet::from_iter(&items).len() == items.len(),
             "it has got an event twice"
         );
-        let acknowledged = &self.instances[number as usize];
+        let acknowledged = &self.acknowledged_events[number as usize];
         items.retain(|item| acknowledged.contains(item));
         ensure!(
             items == *acknowledged,
@@ -211,16 +211,16 @@ impl ObservedActivity {
     /// Checks the activity's input and result against the committed history.
     ///
     /// The result may be missing: termination drops it, and continue-as-new replaces the history.
-    fn check(&self, task: i32, history: &[HistoryEvent]) -> Result<()> {
+    fn check(&self, task_id: i32, history: &[HistoryEvent]) -> Result<()> {
         let mut inputs = Vec::new();
         let mut stamps = Vec::new();
         for event in history {
             match &event.event_type {
-                Some(EventType::TaskScheduled(scheduled)) if event.event_id == task => {
+                Some(EventType::TaskScheduled(scheduled)) if event.event_id == task_id => {
                     inputs.push(&scheduled.input)
                 }
                 Some(EventType::TaskCompleted(completed))
-                    if completed.task_scheduled_id == task =>
+                    if completed.task_scheduled_id == task_id =>
                 {
                     stamps.push(
                         decode(&completed.result)["stamp"]
@@ -228,7 +228,7 @@ impl ObservedActivity {
                             .context("a result has a stamp")?,
                     );
                 }
-                Some(EventType::TaskFailed(failed)) if failed.task_scheduled_id == task => {
+                Some(EventType::TaskFailed(failed)) if failed.task_scheduled_id == task_id => {
                     let details = failed.failure_details.clone().unwrap_or_default();
                     stamps.push(details.error_message.parse()?);
                 }
@@ -245,7 +245,7 @@ impl ObservedActivity {
 
         let is_lost = stamps
             .first()
-            .zip(self.acknowledged)
+            .zip(self.acknowledged_stamp)
             .is_some_and(|(stored, acknowledged)| *stored > acknowledged);
         ensure!(
             !is_lost,

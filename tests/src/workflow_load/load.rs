@@ -82,7 +82,7 @@ impl WorkflowLoad {
     }
 
     pub fn started(&self) -> u64 {
-        self.ledger.lock().instances.len() as u64
+        self.ledger.lock().acknowledged_events.len() as u64
     }
 
     pub fn has_started_each_kind(&self) -> bool {
@@ -306,7 +306,7 @@ struct LoadClient<'a> {
 impl LoadClient<'_> {
     async fn run_instance(&self) {
         let number = {
-            let instances = &mut self.load.ledger.lock().instances;
+            let instances = &mut self.load.ledger.lock().acknowledged_events;
             instances.push(Vec::new());
             instances.len() as u64 - 1
         };
@@ -322,7 +322,7 @@ impl LoadClient<'_> {
                     .attempt(&id, self.hub().raise(&id, EVENT, json!(item)))
                     .await;
                 if result.is_ok() {
-                    self.load.ledger.lock().instances[number as usize].push(item);
+                    self.load.ledger.lock().acknowledged_events[number as usize].push(item);
                 }
             }
             while self

@@ -129,7 +129,7 @@ enum AwaitedResult {
 #[derive(Debug, Default)]
 pub struct Replay {
     id: String,
-    execution: String,
+    execution_id: String,
     unread: VecDeque<HistoryEvent>,
     /// The events that are buffered until the instance resumes, or `None` if it is not suspended.
     suspended_events: Option<Vec<HistoryEvent>>,
@@ -144,7 +144,7 @@ pub struct Replay {
     raised: Vec<HistoryEvent>,
     patches: BTreeMap<String, bool>,
     pub(super) version: WorkflowVersion,
-    status: Value,
+    custom_status: Value,
     terminated: Option<ExecutionTerminatedEvent>,
     /// The first event that does not match what the function did.
     mismatch: Option<HistoryEvent>,
@@ -161,7 +161,7 @@ impl Replay {
     }
 
     pub fn set_status(&mut self, status: Value) {
-        self.status = status;
+        self.custom_status = status;
     }
 
     /// Runs an activity.
@@ -277,7 +277,7 @@ impl Replay {
     pub(super) fn from_request(request: &WorkflowRequest) -> Self {
         Self {
             id: request.instance_id.clone(),
-            execution: request.execution_id.clone().unwrap_or_default(),
+            execution_id: request.execution_id.clone().unwrap_or_default(),
             unread: request
                 .past_events
                 .iter()
@@ -312,7 +312,7 @@ impl Replay {
             } else {
                 self.actions.into_values().collect()
             },
-            custom_status: encode(&self.status),
+            custom_status: encode(&self.custom_status),
             version: Some(self.version).filter(|version| *version != WorkflowVersion::default()),
             completion_token: String::new(),
         }
@@ -365,7 +365,7 @@ impl Replay {
             return None;
         };
         if task.task_execution_id.is_empty() {
-            task.task_execution_id = format!("{}/{}", self.execution, self.next_id);
+            task.task_execution_id = format!("{}/{}", self.execution_id, self.next_id);
         }
         Some(task.task_execution_id.clone())
     }

@@ -43,7 +43,11 @@ async fn expect_bulk(app: &App) {
                 .expect("a text")
                 .parse()
                 .expect("a time");
-            assert!(call.arrived >= due, "{data} has come at {}", call.arrived);
+            assert!(
+                call.wall_time >= due,
+                "{data} has come at {}",
+                call.wall_time
+            );
             let number = data["number"].as_u64().expect("a number");
             assert!(
                 number < KEYS || numbers.contains(&(number - KEYS)),

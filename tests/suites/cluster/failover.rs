@@ -196,7 +196,7 @@ async fn actors_of_a_paused_node_run_elsewhere_and_its_app_deactivates_them_firs
             async || {
                 let calls = cluster.app(2).calls_to(&path);
                 calls.into_iter().find(|call| {
-                    call.begun >= resumed
+                    call.started_at >= resumed
                         && (call.path == path || call.path.starts_with(&format!("{path}/")))
                 })
             },

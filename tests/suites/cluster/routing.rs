@@ -137,7 +137,7 @@ async fn a_reminder_registered_through_one_node_is_shown_by_all_and_fires_once_a
                 .collect()
         };
         let first = eventually(TIMEOUT, "it fires", async || fired().pop()).await;
-        let after = first.begun - begun;
+        let after = first.started_at - begun;
         assert!(after >= due, "{id} fired after {after:?}");
         stays(
             Duration::from_millis(500),

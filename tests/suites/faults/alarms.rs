@@ -80,7 +80,7 @@ impl Alarms {
                     due: header("callboard-reminder-due")
                         .parse()
                         .expect("an instant"),
-                    arrived: call.arrived,
+                    arrived: call.wall_time,
                 });
         }
 

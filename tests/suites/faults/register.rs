@@ -96,7 +96,7 @@ impl Turns {
             .clone();
 
         let turn_index = {
-            let (actor, begun) = (actor.to_owned(), call.begun);
+            let (actor, begun) = (actor.to_owned(), call.started_at);
             let mut turns = self.0.lock();
             turns.push(Turn {
                 actor,

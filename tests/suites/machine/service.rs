@@ -7,7 +7,7 @@ use std::time::Duration;
 use callboard_tests::app::{App, Call, Reply};
 use callboard_tests::http::{encode, request};
 use callboard_tests::node::{Node, Setup};
-use callboard_tests::process::has_open;
+use callboard_tests::process::has_open_file_under;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -93,7 +93,7 @@ impl Service {
 
     /// Whether its process holds the store that the nodes of this user share.
     pub fn holds_store(&self, home: &Path) -> bool {
-        has_open(self.node.id(), &shared_store_dir(home))
+        has_open_file_under(self.node.id(), &shared_store_dir(home))
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use callboard_tests::cluster::ids;
-use callboard_tests::process::has_open;
+use callboard_tests::process::has_open_file_under;
 use callboard_tests::wait::{TIMEOUT, busy};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -201,7 +201,7 @@ impl Holders {
                     processes
                         .iter()
                         .copied()
-                        .filter(|id| has_open(*id, &store))
+                        .filter(|id| has_open_file_under(*id, &store))
                         .collect::<Vec<_>>()
                 };
                 // The store may have moved from one process to the other during the first look. If

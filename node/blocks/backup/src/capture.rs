@@ -106,7 +106,7 @@ impl BackupSource for ClusterSource {
         let cursor = cursor.map_err(|_| {
             SourceError::Refused("the cursor is not one of this cluster".to_owned())
         })?;
-        let is_first = request.log == 0 && cursor.is_empty();
+        let is_first_page = request.log == 0 && cursor.is_empty();
         let peer_request = wire::BackupScan {
             partition: request.log,
             not_before: request.not_before,
@@ -121,7 +121,7 @@ impl BackupSource for ClusterSource {
                     let mut records =
                         decode_blocking(move || records::from_rows(log, &rows, has_secrets))
                             .await?;
-                    if is_first {
+                    if is_first_page {
                         records.extend(records::actor_types(&state));
                     }
                     let next = (!next.is_empty()).then(|| BASE64_URL_SAFE_NO_PAD.encode(&next));
@@ -203,15 +203,19 @@ impl ClusterSource {
         let confirmed = self.confirm_leaders(state).await?;
         let leaders: BTreeSet<NodeId> = confirmed.values().map(|(node, _)| *node).collect();
 
-        let cut: u64 = rand::random();
+        let cut_id: u64 = rand::random();
         let held = self
-            .broadcast_step(&leaders, cut_step(wire::CutPhase::Hold, cut, limit), limit)
+            .broadcast_step(
+                &leaders,
+                cut_step(wire::CutPhase::Hold, cut_id, limit),
+                limit,
+            )
             .await;
         let cut_time = clock::wall();
         let released = self
             .broadcast_step(
                 &leaders,
-                cut_step(wire::CutPhase::Release, cut, limit),
+                cut_step(wire::CutPhase::Release, cut_id, limit),
                 STEP_TIMEOUT,
             )
             .await;
@@ -234,7 +238,7 @@ impl ClusterSource {
             ));
         }
 
-        let highest = released
+        let highest_revision = released
             .iter()
             .map(|(_, response)| response.highest_revision)
             .max()
@@ -245,7 +249,7 @@ impl ClusterSource {
             .collect();
         let ends = cut_ends(&confirmed, &released)
             .filter(|ends| has_all_keys(state.partition_map(), ends));
-        Ok(ends.map(|ends| (ends, cut_time, highest)))
+        Ok(ends.map(|ends| (ends, cut_time, highest_revision)))
     }
 
     /// Confirms the leader of each log, as the first step of a cut. It holds nothing back, so a log

@@ -134,7 +134,7 @@ pub(crate) fn choose<'a>(
 ) -> Result<(&'a BackupId, &'a ChainOutline), String> {
     let at = choice.at.unwrap_or(Timestamp::MAX);
     let mut candidates = restorable(backups, at);
-    let count = candidates.len();
+    let candidate_count = candidates.len();
 
     let covers =
         |chain: &ChainOutline| (at..at.saturating_add(COVERAGE_WINDOW)).contains(&chain.end.cut);
@@ -158,17 +158,17 @@ pub(crate) fn choose<'a>(
 
     match best[..] {
         [] => Err(explain_no_backup(backups)),
-        [(id, chain)] if chain.position.is_none() && count > 1 => Err(format!(
+        [(id, chain)] if chain.position.is_none() && candidate_count > 1 => Err(format!(
             "{} is damaged or of a later version, and may be of the latest backup. To use \
              another backup, add its id to the path, after a `/`",
             chain.end.path(id)
         )),
         [only] => Ok(only),
         _ => {
-            let line = |(id, chain): (&BackupId, &ChainOutline)| {
+            let to_line = |(id, chain): (&BackupId, &ChainOutline)| {
                 format!("\n  {id}  up to {}", time_text(chain.end.cut))
             };
-            let lines: String = best.into_iter().map(line).collect();
+            let lines: String = best.into_iter().map(to_line).collect();
             Err(format!(
                 "it has backups of several clusters. Add one of these to its path, after a \
                  `/`:{lines}"

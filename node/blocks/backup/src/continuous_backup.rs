@@ -222,17 +222,17 @@ impl ContinuousBackup {
         }
 
         let cluster = cluster.to_string();
-        let roles = async {
+        let take_roles = async {
             let _is_late =
                 tokio::time::timeout(PLACEMENT_TIMEOUT, source.wait_for_registry_placement()).await;
             let _some_are_down =
                 tokio::time::timeout(REACH_TIMEOUT, self.reach_others(&queries)).await;
             loop {
-                let drives = match self.role(local_node, &queries).await {
+                let should_drive = match self.query_role(local_node, &queries).await {
                     BackupRole::Drive => true,
                     BackupRole::Follow(node) => self.follow(node, &queries).await,
                 };
-                if drives {
+                if should_drive {
                     self.drive(local_node, &queries, &source, &cluster, tasks.problems())
                         .await;
                 }
@@ -242,7 +242,7 @@ impl ContinuousBackup {
         tokio::select! {
             biased;
             () = tasks.stopping() => {}
-            () = roles => {}
+            () = take_roles => {}
         }
     }
 
@@ -266,7 +266,7 @@ impl ContinuousBackup {
         }
     }
 
-    async fn role(&self, local_node: NodeId, queries: &NodeQueryClient) -> BackupRole {
+    async fn query_role(&self, local_node: NodeId, queries: &NodeQueryClient) -> BackupRole {
         self.role_among(local_node, collect_reports(queries).await)
     }
 
@@ -307,12 +307,13 @@ impl ContinuousBackup {
         });
 
         let mut last_warning: Option<Instant> = None;
-        let mut has_saved = false;
+        let mut has_found_backup = false;
         let mut gap_since = None;
         let on_progress = |progress: &DriverProgress| {
             let now = clock::monotonic();
-            if let Some(reason) = &progress.trouble
-                && last_warning.is_none_or(|at| now.saturating_since(at) >= WARN_INTERVAL)
+            if let Some(reason) = &progress.failure
+                && last_warning
+                    .is_none_or(|warned_at| now.saturating_since(warned_at) >= WARN_INTERVAL)
             {
                 tracing::warn!("backups fail: {reason}");
                 last_warning = Some(now);
@@ -320,7 +321,7 @@ impl ContinuousBackup {
 
             problems.set(
                 BACKUP_CHAIN_BROKEN,
-                progress.broken.as_deref().map(broken_chain_problem),
+                progress.broken_reason.as_deref().map(broken_chain_problem),
             );
             let previous_gap = std::mem::replace(&mut gap_since, progress.gap_since);
             if previous_gap.is_none()
@@ -332,15 +333,15 @@ impl ContinuousBackup {
                 );
             }
 
-            has_saved |= progress.saved_until.is_some() || progress.broken.is_some();
+            has_found_backup |= progress.saved_until.is_some() || progress.broken_reason.is_some();
             inner.state.send_modify(|state| {
                 // Until this driver has found a backup, the time that the last driver reported
                 // still counts.
-                if has_saved {
+                if has_found_backup {
                     state.saved_until = progress.saved_until;
                 }
                 state.base_percent = progress.base.map(|base| (base.fraction * 100.0) as u8);
-                state.failure.clone_from(&progress.trouble);
+                state.failure.clone_from(&progress.failure);
                 state.is_store_failing = progress.is_store_failing;
             });
         };
@@ -348,7 +349,7 @@ impl ContinuousBackup {
         let replaced = async {
             // Nodes that start together may not know each other yet.
             tokio::time::sleep(DRIVER_POLL_INTERVAL).await;
-            while self.role(local_node, queries).await == BackupRole::Drive {
+            while self.query_role(local_node, queries).await == BackupRole::Drive {
                 tokio::time::sleep(ROLE_CHECK_INTERVAL).await;
             }
         };
@@ -378,8 +379,8 @@ impl ContinuousBackup {
     /// `node` is unresponsive or does not run the driver.
     async fn follow(&self, node: NodeId, queries: &NodeQueryClient) -> bool {
         let url = self.0.store.url().to_string();
-        let mut writes = 0;
-        while writes < WRITES_TO_TAKE_OVER {
+        let mut successful_writes = 0;
+        while successful_writes < WRITES_TO_TAKE_OVER {
             clock::next_beat(DRIVER_POLL_INTERVAL).await;
             let report = queries.query(node, &BackupStatusQuery).await.flatten();
             let Some(report) = report.filter(|report| report.is_driving && report.to == url) else {
@@ -402,7 +403,11 @@ impl ContinuousBackup {
                     tokio::time::timeout(WRITE_TIMEOUT, self.0.store.try_write()).await,
                     Ok(Ok(()))
                 );
-            writes = if has_written { writes + 1 } else { 0 };
+            successful_writes = if has_written {
+                successful_writes + 1
+            } else {
+                0
+            };
         }
         true
     }

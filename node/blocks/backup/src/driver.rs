@@ -61,11 +61,11 @@ pub enum Error {
 impl Error {
     /// Whether the same backup cannot continue, but a new one can begin.
     fn ends_backup(&self) -> bool {
-        matches!(self, Self::Source(SourceError::ChangesLost)) || self.is_removed()
+        matches!(self, Self::Source(SourceError::ChangesLost)) || self.is_object_missing()
     }
 
     /// Whether an object of the backup is not in the store any more.
-    fn is_removed(&self) -> bool {
+    fn is_object_missing(&self) -> bool {
         matches!(self, Self::Store(crate::Error::Missing { .. }))
     }
 
@@ -95,9 +95,9 @@ pub struct DriverProgress {
     /// The progress of the base, if one is being made.
     pub base: Option<BaseProgress>,
     /// The last error, if it comes from the store, or if errors have lasted for ten seconds.
-    pub trouble: Option<String>,
+    pub failure: Option<String>,
     /// Why the latest complete backup is unusable. Cleared when a new one completes.
-    pub broken: Option<String>,
+    pub broken_reason: Option<String>,
     /// The last cut of a backup that could not continue, until a new one is complete. Later moments
     /// cannot be restored.
     pub gap_since: Option<Timestamp>,
@@ -221,7 +221,7 @@ struct BackupDriver<'a> {
     /// No base begins before this time.
     base_not_before: Instant,
     saved_until: Option<Timestamp>,
-    broken: Option<String>,
+    broken_reason: Option<String>,
     gap_since: Option<Timestamp>,
     cuts: StepSchedule,
     scans: StepSchedule,
@@ -244,7 +244,7 @@ impl<'a> BackupDriver<'a> {
             lost_bases: 0,
             base_not_before: now,
             saved_until: None,
-            broken: None,
+            broken_reason: None,
             gap_since: None,
             cuts: StepSchedule {
                 due: now,
@@ -338,7 +338,7 @@ impl<'a> BackupDriver<'a> {
             Err(error) if error.is_transient() => return Err(error),
             Err(error) => {
                 tracing::warn!(%error, "the last backup cannot be read, so a new one begins");
-                self.broken = Some(error.to_string());
+                self.broken_reason = Some(error.to_string());
                 None
             }
         };
@@ -372,12 +372,12 @@ impl<'a> BackupDriver<'a> {
                 self.gap_since = complete
                     .summary()
                     .map(|summary| summary.last_cut)
-                    .filter(|_| !error.is_removed());
+                    .filter(|_| !error.is_object_missing());
                 self.complete = None;
-                if error.is_removed() {
+                if error.is_object_missing() {
                     self.saved_until = None;
                     tracing::warn!(%error, "the last backup cannot be restored any more");
-                    self.broken = Some(error.to_string());
+                    self.broken_reason = Some(error.to_string());
                 }
             }
             Err(error) => return Err(error),
@@ -403,7 +403,7 @@ impl<'a> BackupDriver<'a> {
                 "a full backup is made"
             );
             self.complete = self.growing.take();
-            self.broken = None;
+            self.broken_reason = None;
             self.gap_since = None;
             self.saved_until = Some(requested_at);
             self.lost_bases = 0;
@@ -431,15 +431,16 @@ impl<'a> BackupDriver<'a> {
     }
 
     fn is_base_due(&self, cut: &ClusterCut) -> bool {
-        let at = Timestamp::from_micros(cut.at_micros);
+        let cut_time = Timestamp::from_micros(cut.at_micros);
         let is_old = |complete: &OpenBackup| {
-            let began = complete.summary().map_or(at, |summary| summary.began);
-            let age = at
+            let began = complete.summary().map_or(cut_time, |summary| summary.began);
+            let age = cut_time
                 .saturating_since(began)
-                .max(clock::runtime() - complete.opened);
+                .max(clock::runtime() - complete.opened_at);
             // The age of a base from the future is not known, and `--at` would not find it.
-            self.base_interval
-                .is_some_and(|every| age >= every || began.saturating_since(at) > CLOCK_TOLERANCE)
+            self.base_interval.is_some_and(|every| {
+                age >= every || began.saturating_since(cut_time) > CLOCK_TOLERANCE
+            })
         };
 
         let is_needed = self.complete.as_ref().is_none_or(is_old);
@@ -447,19 +448,19 @@ impl<'a> BackupDriver<'a> {
     }
 
     fn progress(&self) -> DriverProgress {
-        let lost = || {
+        let lost_bases_error = || {
             (self.lost_bases > 1).then(|| "full backups miss changes, and begin again".to_owned())
         };
         DriverProgress {
             saved_until: self.saved_until,
-            broken: self.broken.clone(),
+            broken_reason: self.broken_reason.clone(),
             gap_since: self.gap_since,
             base: self.growing.as_ref().map(OpenBackup::progress),
-            trouble: self
+            failure: self
                 .cuts
                 .reportable_error()
                 .or_else(|| self.scans.reportable_error())
-                .or_else(lost),
+                .or_else(lost_bases_error),
             is_store_failing: self.cuts.is_store_failing
                 || (self.has_rows_to_read() && self.scans.is_store_failing),
         }

@@ -57,7 +57,7 @@ struct RowFolder<K> {
 
 impl BackupStore {
     /// Reads and checks all objects, and then returns the rows for whose names `keep` is true. They
-    /// take about their uncompressed size in `temporary`. `progress` gets the stored bytes that are
+    /// take about their uncompressed size in `temp_dir`. `progress` gets the stored bytes that are
     /// read so far.
     ///
     /// # Errors
@@ -66,11 +66,11 @@ impl BackupStore {
     pub async fn fold(
         &self,
         point: &RestorePoint,
-        temporary: &Path,
+        temp_dir: &Path,
         keep: impl Fn(&RecordName) -> bool + Send + Sync + 'static,
         mut progress: impl FnMut(u64) + Send,
     ) -> Result<FoldedRows, Error> {
-        let mut folder = RowFolder::new(EntrySorter::new(temporary.to_owned(), SORT_BYTES), keep);
+        let mut folder = RowFolder::new(EntrySorter::new(temp_dir.to_owned(), SORT_BYTES), keep);
         let mut downloads = self.download(point);
         let mut bytes_read = 0_u64;
 
@@ -119,7 +119,7 @@ impl<K: Fn(&RecordName) -> bool> RowFolder<K> {
     }
 
     fn add_change(&mut self, change: &RecordChange) -> io::Result<()> {
-        let (key, end) = match change {
+        let (key, range_end) = match change {
             RecordChange::Put(row) => {
                 let mut line = Vec::new();
                 row.write_line(&mut line);
@@ -141,7 +141,7 @@ impl<K: Fn(&RecordName) -> bool> RowFolder<K> {
             key,
             is_row: false,
             sequence: Reverse(self.sequence),
-            line: end,
+            line: range_end,
         })
     }
 
@@ -247,7 +247,7 @@ impl FoldedRows {
 
         while let Some(entry) = self.entries.take_next()? {
             self.deleted.retain(|deletion| deletion.deletes(&entry.key));
-            let deleted_at = self
+            let latest_deletion = self
                 .deleted
                 .iter()
                 .map(|deletion| deletion.sequence.0)
@@ -255,7 +255,7 @@ impl FoldedRows {
                 .unwrap_or(0);
             if !entry.is_row {
                 self.deleted.push(entry);
-            } else if entry.sequence.0 > deleted_at && !entry.line.is_empty() {
+            } else if entry.sequence.0 > latest_deletion && !entry.line.is_empty() {
                 return Ok(Some(BackupRecord::from_line(&entry.line)?));
             }
         }

@@ -72,17 +72,17 @@ impl LogPositions {
 
     /// Whether `cut` continues the same logs, and its only new logs come from splits.
     pub fn lead_to(&self, cut: &ClusterCut) -> bool {
-        let follows =
+        let is_continued =
             |(log, end): (&u32, &u64)| cut.ends.get(log).is_some_and(|later| later >= end);
         let is_known = |log: &u32| self.ends.contains_key(log) || cut.forks.contains_key(log);
         self.history == cut.history
             && cut.ends.keys().all(is_known)
-            && self.ends.iter().all(follows)
+            && self.ends.iter().all(is_continued)
     }
 
     /// Adds the first log that a split has made since, and returns it. The changes of its parent
     /// must come before its own, so this adds none while a range is missing.
-    pub fn add_fork(&mut self, cut: &ClusterCut) -> Option<u32> {
+    pub fn add_split_log(&mut self, cut: &ClusterCut) -> Option<u32> {
         let is_caught_up = self
             .ends
             .iter()

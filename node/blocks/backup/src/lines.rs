@@ -3,7 +3,7 @@
 //!
 //! The encoding is lossless: a value is embedded as it is only if it is JSON without a line break,
 //! and is otherwise written in Base64, under a different name. Unknown fields are ignored. An
-//! unknown `kind` or `op` is refused, so that an earlier version never mistakes a partial restore
+//! unknown `kind` or `op` is refused, so that an earlier version never errors a partial restore
 //! for a complete one.
 
 use base64::Engine;

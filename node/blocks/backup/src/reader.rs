@@ -45,7 +45,7 @@ pub struct RestorePoint {
     pub name: String,
     /// Messages for the operator about backups that were skipped.
     pub notes: Vec<String>,
-    number: u64,
+    manifest_number: u64,
     /// The base, and then the changes in their order.
     objects: Vec<NeededObject>,
 }
@@ -86,11 +86,11 @@ impl BackupStore {
         let ids = self.ids().await?;
         let mut outlines = self.outlines(ids.clone(), None).await?;
         outlines.sort_by_cached_key(|BackupOutline { id, chain }| {
-            let cluster = ids
+            let cluster_order = ids
                 .iter()
                 .position(|other| other.cluster_tag() == id.cluster_tag());
             (
-                cluster,
+                cluster_order,
                 chain.is_none(),
                 chain.as_ref().map(ChainOutline::rank),
             )
@@ -176,7 +176,7 @@ impl BackupStore {
             time,
             name: end.path(id),
             notes: Vec::new(),
-            number: end.number,
+            manifest_number: end.number,
             objects,
         })
     }
@@ -214,7 +214,7 @@ impl BackupStore {
             progress(bytes_read);
         }
 
-        let next = point.number.saturating_add(1);
+        let next = point.manifest_number.saturating_add(1);
         if self.has_changes_from(id, next).await? {
             report.notes.push(format!(
                 "The backup has later changes, which were not read. Its writer still runs or was \
@@ -314,7 +314,7 @@ impl BackupStore {
         match self.manifest(id, name).await {
             Ok(manifest) => Ok(Some(
                 LogPositions::from_summary(&manifest.content.backup)
-                    .map(|ends| ends.history_position())
+                    .map(|positions| positions.history_position())
                     .unwrap_or_default(),
             )),
             Err(error @ (Error::Unavailable(_) | Error::Denied(_))) => Err(error),

@@ -13,7 +13,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use callboard_http::body::Body;
 use callboard_http::client::forward_proxy::ForwardProxies;
-use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
+use callboard_http::client::http1::{ALWAYS_OPEN, Http1Pool, PoolLimits};
 use callboard_http::client::net::{ServerAddress, TlsTarget};
 use callboard_http::client::tls;
 use http::header::{HOST, HeaderValue, PROXY_AUTHORIZATION, USER_AGENT};
@@ -39,10 +39,10 @@ const MIN_BYTES_PER_SECOND: u64 = 16 << 10;
 /// next.
 pub(crate) const MAX_CONCURRENT_REQUESTS: usize = 64;
 const LIMITS: PoolLimits = PoolLimits {
-    connections: MAX_CONCURRENT_REQUESTS,
-    idle: MAX_CONCURRENT_REQUESTS,
+    max_connections: MAX_CONCURRENT_REQUESTS,
+    max_idle: MAX_CONCURRENT_REQUESTS,
     idle_timeout: Duration::from_secs(15),
-    head: 64 << 10,
+    max_head_bytes: 64 << 10,
 };
 
 /// The connections of one client of `object_store`, by scheme and server. The settings name a few
@@ -91,7 +91,7 @@ impl HttpService for BucketTransport {
         let limit = transfer_timeout(body.len() as u64);
         let sent = timeout(
             limit,
-            pool.send(Request::from_parts(head, Body::full(body)), OPEN),
+            pool.send(Request::from_parts(head, Body::full(body)), ALWAYS_OPEN),
         )
         .await;
         let (head, exchange) = sent

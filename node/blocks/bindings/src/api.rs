@@ -7,7 +7,7 @@ mod operations;
 mod route;
 
 use ::http::Request;
-use callboard_handler::{DaprApi, Handling, UnaryCall};
+use callboard_handler::{DaprApi, HandlerFuture, UnaryCall};
 use callboard_http::body::Body;
 
 pub use self::context::BindingApi;
@@ -17,11 +17,11 @@ impl DaprApi for BindingApi {
     type Route = BindingRoute;
     type Method = BindingRpc;
 
-    fn serve_http(&self, route: BindingRoute, request: Request<Body>) -> Handling<'_> {
+    fn serve_http(&self, route: BindingRoute, request: Request<Body>) -> HandlerFuture<'_> {
         Box::pin(http::handle(self, route.name, request))
     }
 
-    fn serve_grpc<'a>(&'a self, method: BindingRpc, call: UnaryCall<'a>) -> Handling<'a> {
+    fn serve_grpc<'a>(&'a self, method: BindingRpc, call: UnaryCall<'a>) -> HandlerFuture<'a> {
         match method {
             BindingRpc::InvokeBinding => {
                 Box::pin(grpc::invoke(self, call.head.headers, call.message))

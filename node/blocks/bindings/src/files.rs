@@ -154,7 +154,7 @@ struct BindingRoot {
     /// The path with symbolic links resolved.
     real_path: PathBuf,
     /// The files of nodes, which the binding must not access.
-    closed: ProtectedFiles,
+    protected: ProtectedFiles,
 }
 
 impl BindingRoot {
@@ -163,22 +163,22 @@ impl BindingRoot {
     /// Its path may contain symbolic links. They can change, so each call checks where the path
     /// leads.
     fn open(binding: &DirectoryBinding) -> io::Result<Self> {
-        let closed = binding.own_files.protected_from_bindings();
+        let protected = binding.own_files.protected_from_bindings();
         let configured_path = std::path::absolute(&binding.root)?;
         if !configured_path.is_dir() {
             // With `..` in the path, directories may also be made beside the root.
             configured_path
                 .ancestors()
-                .try_for_each(|ancestor| closed.check(ancestor))?;
+                .try_for_each(|ancestor| protected.check(ancestor))?;
             std::fs::create_dir_all(&configured_path)?;
         }
 
         let directory = open(&configured_path, DIRECTORY_FLAGS, Mode::empty())?;
         Ok(Self {
-            real_path: closed.check_open(&directory)?,
+            real_path: protected.check_open(&directory)?,
             directory,
             configured_path,
-            closed,
+            protected,
         })
     }
 
@@ -200,7 +200,7 @@ impl BindingRoot {
 
 /// Writes a file atomically and durably, creating its parent directories if needed.
 fn create(root: &BindingRoot, directories: &[&str], name: &str, content: &[u8]) -> io::Result<()> {
-    root.closed
+    root.protected
         .check_change(&root.file_path(directories, name))?;
 
     let mut parent = root.open_directory(&[])?;
@@ -235,7 +235,7 @@ fn create(root: &BindingRoot, directories: &[&str], name: &str, content: &[u8]) 
 }
 
 fn read(root: &BindingRoot, directories: &[&str], name: &str) -> io::Result<Bytes> {
-    root.closed.check(&root.file_path(directories, name))?;
+    root.protected.check(&root.file_path(directories, name))?;
 
     // Without `NONBLOCK`, a named pipe would hold the thread for ever.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | NO_FOLLOW_FLAGS;
@@ -258,7 +258,7 @@ fn read(root: &BindingRoot, directories: &[&str], name: &str) -> io::Result<Byte
 }
 
 fn delete(root: &BindingRoot, directories: &[&str], name: &str) -> io::Result<()> {
-    root.closed
+    root.protected
         .check_change(&root.file_path(directories, name))?;
     let parent = root.open_directory(directories)?;
     unlinkat(&parent, name, AtFlags::empty())?;
@@ -268,7 +268,7 @@ fn delete(root: &BindingRoot, directories: &[&str], name: &str) -> io::Result<()
 /// Lists all files below a directory in alphabetical order. As in Dapr, the paths are absolute.
 fn list(root: &BindingRoot, directories: &[&str]) -> io::Result<Vec<String>> {
     let path = PathBuf::from_iter(directories);
-    root.closed.check(&root.real_path.join(&path))?;
+    root.protected.check(&root.real_path.join(&path))?;
 
     let mut files = Vec::new();
     walk(
@@ -314,7 +314,7 @@ fn walk(
             Err(errno) => return Err(errno.into()),
         };
         let path = path.join(name);
-        if root.closed.contains(&root.real_path.join(&path)) {
+        if root.protected.contains(&root.real_path.join(&path)) {
             continue;
         }
 

@@ -27,7 +27,7 @@ impl BindingMetrics {
         let labels = ["component", "namespace", "operation", "success"];
         let output = latency_histogram(spec, "dapr_component_output_binding_latencies", &labels);
 
-        for (latency, count, help) in [
+        for (latency, count_name, help) in [
             (
                 &input,
                 "dapr_component_input_binding_count",
@@ -40,7 +40,7 @@ impl BindingMetrics {
             ),
         ] {
             metrics.register(Ok(latency.clone()));
-            register_counts(metrics, latency, &[(count, help)]);
+            register_counts(metrics, latency, &[(count_name, help)]);
         }
 
         Self {

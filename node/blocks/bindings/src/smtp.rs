@@ -53,7 +53,7 @@ fn server_address(server: &SmtpBinding) -> Result<ServerAddress, BindingFailure>
     let name = ServerName::try_from(server.host.trim_matches(['[', ']']).to_owned())
         .map_err(BindingFailure::refused)?;
     let tls = Some(TlsTarget {
-        config: if server.trusts_any {
+        config: if server.skip_tls_verify {
             tls::unverified()
         } else {
             tls::public()
@@ -86,7 +86,7 @@ async fn send_over(
         .get_auth_mechanism(DEFAULT_MECHANISMS)
         .is_some();
     if let Some((user, password)) = server.login.as_ref().filter(|_| offers_auth) {
-        if !(is_encrypted || is_local || server.trusts_any) {
+        if !(is_encrypted || is_local || server.skip_tls_verify) {
             return Err(BindingFailure::refused(
                 "the mail server offers no TLS, so it does not get the password",
             ));
@@ -247,7 +247,7 @@ mod tests {
             host: "127.0.0.1".to_owned(),
             port,
             login,
-            trusts_any: false,
+            skip_tls_verify: false,
             defaults,
         };
         let message = mail::compose(&server.defaults, &BindingRequest::default()).unwrap();

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use callboard_app::path::push_verbatim;
+use callboard_app::path::push_keeping_escapes;
 use callboard_base::held::{HeldMemory, HeldResponse};
 use callboard_http::body;
 use callboard_http::body::Body;
@@ -59,7 +59,7 @@ pub(crate) async fn call(
     if !head.status.is_success()
         && binding_request
             .metadata_value("errorIfNot2XX")
-            .map_or(server.needs_success, is_truthy)
+            .map_or(server.error_if_not_2xx, is_truthy)
     {
         let status = head.status.as_u16();
         let failure = BindingFailure::failed(
@@ -71,8 +71,8 @@ pub(crate) async fn call(
 
     // The response counts against the node's memory limit for bodies.
     let data = body
-        .counted(HeldMemory::unread())
-        .collect(server.response_bytes)
+        .counted(HeldMemory::for_unread_body())
+        .collect(server.max_response_bytes)
         .await;
     match data.and_then(|data| HeldResponse::try_hold(data).map_err(body::Error::from)) {
         Ok(data) => Ok(BindingResponse {
@@ -82,7 +82,7 @@ pub(crate) async fn call(
         Err(body::Error::TooLarge) => {
             let reason = format!(
                 "the answer has more than {} bytes: see maxResponseBodySize",
-                server.response_bytes
+                server.max_response_bytes
             );
             Err(BindingFailure::refused(reason).with_metadata(metadata))
         }
@@ -98,11 +98,11 @@ fn target_uri(path: &str, query: &str, suffix: Option<&str>) -> Result<Uri, Bind
         let (suffix, suffix_query) = suffix.split_once('?').unwrap_or((suffix, ""));
         target = format!("{}/", path.trim_end_matches('/'));
         // Keeps existing escapes, and percent-encodes what a URI cannot contain.
-        push_verbatim(&mut target, suffix.trim_start_matches('/').as_bytes());
+        push_keeping_escapes(&mut target, suffix.trim_start_matches('/').as_bytes());
         if !query.is_empty() && !suffix_query.is_empty() {
             query.push('&');
         }
-        push_verbatim(&mut query, suffix_query.as_bytes());
+        push_keeping_escapes(&mut query, suffix_query.as_bytes());
     }
 
     if path_readings::has_traversal(&target) {

@@ -45,7 +45,7 @@ pub fn allows_grpc(method: &str, allows: impl Fn(CalledOperation<'_>) -> bool) -
 const CALLBACK_SERVICE: &str = "dapr.proto.runtime.v1.AppCallback";
 
 /// Whether the path names a gRPC method of the app itself, and all servers read it in the same way.
-pub fn is_service(path: &str) -> bool {
+pub fn is_app_grpc_method(path: &str) -> bool {
     let Some(name) = path.strip_prefix('/') else {
         return false;
     };
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn a_grpc_call_needs_a_plain_path_and_must_not_use_the_callback_service() {
-        assert!(is_service("/my.own.Service/Method"));
+        assert!(is_app_grpc_method("/my.own.Service/Method"));
         for path in [
             "/a/../b",
             "/a//b",
@@ -69,7 +69,7 @@ mod tests {
             "/dapr.proto.runtime.v1.AppCallback/OnInvoke",
             "/a/.",
         ] {
-            assert!(!is_service(path), "{path}");
+            assert!(!is_app_grpc_method(path), "{path}");
         }
     }
 

@@ -157,13 +157,13 @@ async fn to_grpc_response(
         .headers
         .remove(internal_headers::STATUS)
         .and_then(|status| GrpcStatus::decode(status.as_bytes()));
-    let text = |value: Option<HeaderValue>| {
+    let to_text = |value: Option<HeaderValue>| {
         value
             .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
             .unwrap_or_default()
     };
-    let type_url = text(head.headers.remove(internal_headers::TYPE_URL));
-    let content_type = text(head.headers.remove(CONTENT_TYPE));
+    let type_url = to_text(head.headers.remove(internal_headers::TYPE_URL));
+    let content_type = to_text(head.headers.remove(CONTENT_TYPE));
 
     let mut metadata = headers::into_metadata(head.headers);
     metadata.insert(HTTP_STATUS, status);

@@ -20,7 +20,7 @@ pub struct AppService {
     /// The invoker through which calls reach the app.
     pub invoker: ServiceInvoker,
     /// The largest request body in bytes.
-    pub limit: u64,
+    pub max_body_bytes: u64,
 }
 
 impl PeerRequests for AppService {
@@ -34,7 +34,11 @@ impl PeerRequests for AppService {
         // their body.
         let is_streaming = tunnel::is_tunnel(&request)
             || request.headers().contains_key(internal_headers::PROXIED);
-        let limit = if is_streaming { u64::MAX } else { self.limit };
+        let limit = if is_streaming {
+            u64::MAX
+        } else {
+            self.max_body_bytes
+        };
 
         Box::pin(async move {
             let app = invoker.local_app();
@@ -44,7 +48,7 @@ impl PeerRequests for AppService {
 
             let is_admitted = invoker
                 .remote()
-                .is_some_and(|remote| remote.admits(request.headers()));
+                .is_some_and(|remote| remote.is_from_this_cluster(request.headers()));
             let path = request
                 .uri()
                 .path_and_query()
@@ -81,7 +85,7 @@ impl PeerRequests for AppService {
             };
             app.metrics.record_request_received(caller, kind);
 
-            identity::strip(request.headers_mut());
+            identity::remove_trust_domain(request.headers_mut());
             let is_head = request.method() == http::Method::HEAD;
             match app.receive(route_access(request.headers()), request).await {
                 Ok(mut response) => {
@@ -95,7 +99,7 @@ impl PeerRequests for AppService {
                 }
                 Err(error) => {
                     tracing::debug!(%error, "cannot pass another node's call to the app");
-                    let (status, reason) = error.for_node();
+                    let (status, reason) = error.to_peer_refusal();
                     refusal_response(status, &reason)
                 }
             }

@@ -17,7 +17,7 @@ use callboard_policy::path_readings::fold_case;
 use http::HeaderMap;
 use http::request::Parts;
 
-use super::failure::LocalError;
+use super::failure::InClusterError;
 
 /// A request extension that marks a callback path as explicitly opened by an ingress route.
 ///
@@ -32,8 +32,8 @@ pub struct OpenedCallback;
 pub(super) async fn refuse_callback(
     channel: &AppChannel,
     request: &Parts,
-    length: Option<u64>,
-) -> Result<(), LocalError> {
+    body_length: Option<u64>,
+) -> Result<(), InClusterError> {
     let Parts {
         method,
         uri,
@@ -43,9 +43,9 @@ pub(super) async fn refuse_callback(
     let path = uri.path();
 
     let blocks_notifications =
-        !channel.speaks_grpc() && !headers.contains_key(internal_headers::OPENED);
+        !channel.speaks_grpc() && !headers.contains_key(internal_headers::CALLBACK_ALLOWED);
     if is_grpc_callback(path)
-        || (blocks_notifications && is_notification(method, uri, headers, length))
+        || (blocks_notifications && is_notification(method, uri, headers, body_length))
     {
         return Err(refusal(path));
     }
@@ -59,28 +59,28 @@ pub(super) async fn refuse_callback(
         return Ok(());
     };
 
-    let hosts = |actor_type: &str| {
+    let is_hosted = |actor_type: &str| {
         hosted
             .types
             .keys()
             .any(|name| fold_case(name) == actor_type)
     };
-    if is_reserved(path, hosts) {
+    if is_reserved(path, is_hosted) {
         Err(refusal(path))
     } else {
         Ok(())
     }
 }
 
-pub(super) fn refusal(path: &str) -> LocalError {
-    LocalError::Denied(format!("only the node of the app may call {path}"))
+pub(super) fn refusal(path: &str) -> InClusterError {
+    InClusterError::Denied(format!("only the node of the app may call {path}"))
 }
 
 /// Waits until the app has declared its actor types.
 async fn wait_for_hosted_types(
     channel: &AppChannel,
     headers: &HeaderMap,
-) -> Result<Option<Arc<HostedTypes>>, LocalError> {
+) -> Result<Option<Arc<HostedTypes>>, InClusterError> {
     let timeout = if headers.contains_key(internal_headers::FAIL_FAST) {
         Duration::ZERO
     } else {

@@ -15,13 +15,13 @@ use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER, text};
 use callboard_http::internal_headers;
 use callboard_http::server::{RequestHandler, ResponseFuture, ServedResponse};
-use callboard_http::sites::{LinkUse, SiteRules};
+use callboard_http::sites::{CrossSiteLinks, SiteRules};
 use callboard_registry_server::ServiceRegistry;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 
 use super::contract::handle_chassis_request;
-use super::failure::{LocalError, invalid_method};
+use super::failure::{InClusterError, invalid_method};
 use super::request::{InvokeRequest, callee_uri};
 use super::{ServiceInvoker, callbacks, headers, identity};
 
@@ -33,7 +33,7 @@ pub struct AppEndpoint {
     /// The registry, which provides the contract of the app.
     pub registry: Arc<ServiceRegistry>,
     /// The largest request body in bytes.
-    pub limit: u64,
+    pub max_body_bytes: u64,
     /// Refuses requests that a foreign web site makes through a browser.
     pub sites: Arc<SiteRules>,
     /// The client of this connection.
@@ -47,7 +47,7 @@ impl RequestHandler for AppEndpoint {
         Box::pin(self.serve_request(request))
     }
 
-    fn connected(&self, client: SocketAddr) -> Self {
+    fn for_client(&self, client: SocketAddr) -> Self {
         Self {
             client: client.ip(),
             ..self.clone()
@@ -74,11 +74,14 @@ impl AppEndpoint {
         };
 
         let (head, body) = request.into_parts();
-        if let Some(refusal) = self.sites.refusal(self.client, &head, LinkUse::Refused) {
+        if let Some(refusal) = self
+            .sites
+            .refusal(self.client, &head, CrossSiteLinks::Refused)
+        {
             return text(StatusCode::FORBIDDEN, refusal.to_string()).map(ServedResponse::from);
         }
 
-        let (body, _until_response) = Body::received(body, head.version, self.limit);
+        let (body, _until_response) = Body::received(body, head.version, self.max_body_bytes);
         let request = Request::from_parts(head, body);
         let response = self
             .call_app(request)
@@ -106,7 +109,7 @@ impl AppEndpoint {
 
         let call = InvokeRequest::without_key(app_id);
         if let Some(reason) = app.denial_reason(&request) {
-            return Err(call.failure(&LocalError::Denied(reason)).into());
+            return Err(call.failure(&InClusterError::Denied(reason)).into());
         }
         let http_method = request.method().clone();
         let path = request.uri().path();

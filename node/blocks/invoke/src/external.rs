@@ -21,7 +21,7 @@ use callboard_base::descriptors::TO_SERVICES;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_http::body::Body;
 use callboard_http::client::forward_proxy::ForwardProxies;
-use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits, SendError};
+use callboard_http::client::http1::{ALWAYS_OPEN, Http1Pool, PoolLimits, SendError};
 use callboard_http::client::net::{ServerAddress, TlsTarget};
 use callboard_http::client::tls;
 use callboard_http::tunnel;
@@ -42,10 +42,10 @@ const INSTANCE_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an idle connection is kept. Many servers close one after 5 seconds.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const LIMITS: PoolLimits = PoolLimits {
-    connections: 1_024,
-    idle: 16,
+    max_connections: 1_024,
+    max_idle: 16,
     idle_timeout: IDLE_TIMEOUT,
-    head: 64 << 10,
+    max_head_bytes: 64 << 10,
 };
 /// How many origins have a connection pool.
 const MAX_POOLS: usize = 256;
@@ -176,7 +176,7 @@ impl ExternalClient {
             let Some(next) = redirect_target(&response, &url) else {
                 return Ok(response);
             };
-            if !replay.follow(response.status(), &url, &next) {
+            if !replay.apply_redirect(response.status(), &url, &next) {
                 return Ok(response);
             }
             request = replay.request();
@@ -223,7 +223,7 @@ impl ExternalClient {
                 .headers_mut()
                 .insert(PROXY_AUTHORIZATION, credentials);
         }
-        let (head, exchange) = pool.send(request, OPEN).await?.into_parts();
+        let (head, exchange) = pool.send(request, ALWAYS_OPEN).await?.into_parts();
         let body = response::stream_body(AppResponse::Http1(exchange)).await;
         Ok(Response::from_parts(head, body))
     }
@@ -350,11 +350,11 @@ fn redirect_target(response: &Response<Body>, from: &Uri) -> Option<Uri> {
     if !redirects.contains(&response.status()) {
         return None;
     }
-    resolve(from, response.headers().get(LOCATION)?.to_str().ok()?)
+    resolve_location(from, response.headers().get(LOCATION)?.to_str().ok()?)
 }
 
 /// Resolves a `Location` header against the URL that returned it.
-pub fn resolve(from: &Uri, location: &str) -> Option<Uri> {
+pub fn resolve_location(from: &Uri, location: &str) -> Option<Uri> {
     let location = location.split('#').next().unwrap_or_default();
     let scheme = from.scheme_str()?;
     let authority = from.authority()?.as_str();
@@ -419,14 +419,14 @@ impl RequestReplay {
     }
 
     /// Changes the request as the redirect demands. Returns false if it cannot be sent again.
-    fn follow(&mut self, status: StatusCode, from: &Uri, to: &Uri) -> bool {
-        let repeats =
+    fn apply_redirect(&mut self, status: StatusCode, from: &Uri, to: &Uri) -> bool {
+        let keeps_method_and_body =
             status == StatusCode::TEMPORARY_REDIRECT || status == StatusCode::PERMANENT_REDIRECT;
-        if repeats && self.body.is_none() {
+        if keeps_method_and_body && self.body.is_none() {
             return false;
         }
 
-        if !repeats {
+        if !keeps_method_and_body {
             if self.method != Method::GET && self.method != Method::HEAD {
                 self.method = Method::GET;
             }
@@ -494,7 +494,7 @@ mod tests {
             ("?y=2", "http://h:1/a/b?y=2"),
         ] {
             assert_eq!(
-                resolve(&from, location).unwrap().to_string(),
+                resolve_location(&from, location).unwrap().to_string(),
                 url,
                 "{location}"
             );
@@ -513,7 +513,7 @@ mod tests {
         let (here, there): (Uri, Uri) =
             ("http://a/".parse().unwrap(), "http://b/".parse().unwrap());
         let mut found = replay();
-        assert!(found.follow(StatusCode::FOUND, &here, &here));
+        assert!(found.apply_redirect(StatusCode::FOUND, &here, &here));
         assert_eq!(
             (&found.method, found.body.as_deref()),
             (&Method::GET, Some(&b""[..]))
@@ -523,7 +523,7 @@ mod tests {
         let mut token = HeaderValue::from_static("x");
         token.set_sensitive(true);
         repeated.headers.insert("x-token", token);
-        assert!(repeated.follow(StatusCode::TEMPORARY_REDIRECT, &here, &there));
+        assert!(repeated.apply_redirect(StatusCode::TEMPORARY_REDIRECT, &here, &there));
         assert_eq!(
             (&repeated.method, repeated.body.as_deref()),
             (&Method::POST, Some(&b"body"[..]))
@@ -533,7 +533,7 @@ mod tests {
         let secure: Uri = "https://a/".parse().unwrap();
         for (from, to, is_kept) in [(&here, &secure, true), (&secure, &here, false)] {
             let mut moved = replay();
-            assert!(moved.follow(StatusCode::FOUND, from, to));
+            assert!(moved.apply_redirect(StatusCode::FOUND, from, to));
             assert_eq!(
                 moved.headers.contains_key(AUTHORIZATION),
                 is_kept,
@@ -544,6 +544,6 @@ mod tests {
             body: None,
             ..replay()
         };
-        assert!(!streamed.follow(StatusCode::PERMANENT_REDIRECT, &here, &here));
+        assert!(!streamed.apply_redirect(StatusCode::PERMANENT_REDIRECT, &here, &here));
     }
 }

@@ -18,7 +18,7 @@ use super::request::InvokeRequest;
 
 /// Why a call to an app or a service inside the cluster failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum LocalError {
+pub(super) enum InClusterError {
     #[error("cannot invoke local endpoint: app channel not initialized")]
     NoApp,
     /// The node and its app are stopping.
@@ -48,46 +48,48 @@ pub(super) enum LocalError {
 /// Why no app of another node has responded to a call.
 pub(super) enum UnansweredCall {
     /// The error from the last instance that was tried.
-    Failed(LocalError),
+    Failed(InClusterError),
     /// There is no further instance.
     NotFound(CallFailure),
 }
 
 /// Returns the response of another node's app, or an error if that node has refused to call the
 /// app.
-pub(super) fn check_refusal(mut response: Response<Body>) -> Result<Response<Body>, LocalError> {
+pub(super) fn check_refusal(
+    mut response: Response<Body>,
+) -> Result<Response<Body>, InClusterError> {
     match response.headers_mut().remove(&REFUSED) {
         None => Ok(response),
         Some(reason) => {
             let reason = String::from_utf8_lossy(reason.as_bytes()).into_owned();
             Err(match response.status() {
-                StatusCode::FORBIDDEN => LocalError::Denied(reason),
-                StatusCode::SERVICE_UNAVAILABLE => LocalError::NoMemory(BodyMemoryFull),
-                StatusCode::MISDIRECTED_REQUEST => LocalError::Away(reason),
-                _ => LocalError::Refused(reason),
+                StatusCode::FORBIDDEN => InClusterError::Denied(reason),
+                StatusCode::SERVICE_UNAVAILABLE => InClusterError::NoMemory(BodyMemoryFull),
+                StatusCode::MISDIRECTED_REQUEST => InClusterError::Away(reason),
+                _ => InClusterError::Refused(reason),
             })
         }
     }
 }
 
-impl LocalError {
+impl InClusterError {
     /// Returns the status and text for the caller's node, which decodes them with
     /// [`check_refusal`].
-    pub(super) fn for_node(&self) -> (StatusCode, String) {
+    pub(super) fn to_peer_refusal(&self) -> (StatusCode, String) {
         let status = match self {
             // The caller's node adds the prefix of this message again.
-            LocalError::Denied(reason) => return (StatusCode::FORBIDDEN, reason.clone()),
-            LocalError::NoMemory(_) => StatusCode::SERVICE_UNAVAILABLE,
-            LocalError::NoApp | LocalError::Draining => StatusCode::MISDIRECTED_REQUEST,
-            LocalError::App(error) if error.class() == ErrorClass::Busy => {
+            InClusterError::Denied(reason) => return (StatusCode::FORBIDDEN, reason.clone()),
+            InClusterError::NoMemory(_) => StatusCode::SERVICE_UNAVAILABLE,
+            InClusterError::NoApp | InClusterError::Draining => StatusCode::MISDIRECTED_REQUEST,
+            InClusterError::App(error) if error.class() == ErrorClass::Busy => {
                 StatusCode::MISDIRECTED_REQUEST
             }
             // Another instance would refuse the request, too, or the app may have seen it.
-            LocalError::App(_)
-            | LocalError::Node(_)
-            | LocalError::Service(_)
-            | LocalError::Away(_)
-            | LocalError::Refused(_) => StatusCode::BAD_GATEWAY,
+            InClusterError::App(_)
+            | InClusterError::Node(_)
+            | InClusterError::Service(_)
+            | InClusterError::Away(_)
+            | InClusterError::Refused(_) => StatusCode::BAD_GATEWAY,
         };
         (status, self.to_string())
     }
@@ -95,21 +97,21 @@ impl LocalError {
     /// Whether the app has certainly not seen the request.
     fn is_unsent(&self) -> bool {
         match self {
-            LocalError::NoApp
-            | LocalError::Draining
-            | LocalError::Service(_)
-            | LocalError::NoMemory(_)
-            | LocalError::Away(_)
-            | LocalError::Denied(_) => true,
-            LocalError::App(error) => error.class() == ErrorClass::Busy,
-            LocalError::Node(error) => error.is_unsent(),
-            LocalError::Refused(_) => false,
+            InClusterError::NoApp
+            | InClusterError::Draining
+            | InClusterError::Service(_)
+            | InClusterError::NoMemory(_)
+            | InClusterError::Away(_)
+            | InClusterError::Denied(_) => true,
+            InClusterError::App(error) => error.class() == ErrorClass::Busy,
+            InClusterError::Node(error) => error.is_unsent(),
+            InClusterError::Refused(_) => false,
         }
     }
 }
 
 impl InvokeRequest<'_> {
-    pub(super) fn unanswered(&self, reason: UnansweredCall) -> CallFailure {
+    pub(super) fn unanswered_failure(&self, reason: UnansweredCall) -> CallFailure {
         match reason {
             UnansweredCall::Failed(error) => self.failure(&error),
             UnansweredCall::NotFound(failure) => failure,
@@ -117,25 +119,27 @@ impl InvokeRequest<'_> {
     }
 
     /// Converts an error into the caller's response and the outcome that resiliency policies see.
-    pub(super) fn failure(&self, error: &LocalError) -> CallFailure {
-        let response = ApiError::invoke(self.target, error).unsent(error.is_unsent());
+    pub(super) fn failure(&self, error: &InClusterError) -> CallFailure {
+        let api_error = ApiError::invoke(self.target, error).unsent(error.is_unsent());
         let (error, outcome) = match error {
-            LocalError::NoMemory(full) => (
+            InClusterError::NoMemory(full) => (
                 ApiError::no_memory(*full),
                 AttemptOutcome::Failed(FailureKind::NoResponse),
             ),
-            LocalError::Denied(_) => (
-                response.with_status(StatusCode::FORBIDDEN),
+            InClusterError::Denied(_) => (
+                api_error.with_status(StatusCode::FORBIDDEN),
                 AttemptOutcome::Refused,
             ),
-            LocalError::App(AppError::Invalid(_)) => (response, AttemptOutcome::Refused),
-            LocalError::NoApp
-            | LocalError::Draining
-            | LocalError::App(_)
-            | LocalError::Node(_)
-            | LocalError::Service(_)
-            | LocalError::Away(_)
-            | LocalError::Refused(_) => (response, AttemptOutcome::Failed(FailureKind::NoResponse)),
+            InClusterError::App(AppError::Invalid(_)) => (api_error, AttemptOutcome::Refused),
+            InClusterError::NoApp
+            | InClusterError::Draining
+            | InClusterError::App(_)
+            | InClusterError::Node(_)
+            | InClusterError::Service(_)
+            | InClusterError::Away(_)
+            | InClusterError::Refused(_) => {
+                (api_error, AttemptOutcome::Failed(FailureKind::NoResponse))
+            }
         };
         CallFailure::new(error, outcome)
     }
@@ -201,8 +205,8 @@ mod tests {
     use super::*;
 
     /// The error as the caller's node reads it.
-    fn at_caller(error: &LocalError) -> LocalError {
-        let (status, why) = error.for_node();
+    fn at_caller(error: &InClusterError) -> InClusterError {
+        let (status, why) = error.to_peer_refusal();
         let mut response = Response::new(Body::empty());
         *response.status_mut() = status;
         response
@@ -214,9 +218,9 @@ mod tests {
     #[test]
     fn a_call_that_is_denied_at_another_node_fails_as_one_that_is_denied_here() {
         let denied =
-            LocalError::Denied("only the node of the app may call /dapr/config".to_owned());
+            InClusterError::Denied("only the node of the app may call /dapr/config".to_owned());
         let error = at_caller(&denied);
-        assert!(matches!(error, LocalError::Denied(_)), "{error:?}");
+        assert!(matches!(error, InClusterError::Denied(_)), "{error:?}");
         assert_eq!(error.to_string(), denied.to_string());
     }
 
@@ -224,15 +228,15 @@ mod tests {
     fn only_a_call_that_another_instance_can_take_is_away() {
         let text = String::new;
         for (error, is_away) in [
-            (LocalError::NoApp, true),
-            (LocalError::Draining, true),
-            (LocalError::App(AppError::NotSent(text())), true),
-            (LocalError::App(AppError::Lost(text())), false),
-            (LocalError::Denied(text()), false),
-            (LocalError::NoMemory(BodyMemoryFull), false),
+            (InClusterError::NoApp, true),
+            (InClusterError::Draining, true),
+            (InClusterError::App(AppError::NotSent(text())), true),
+            (InClusterError::App(AppError::Lost(text())), false),
+            (InClusterError::Denied(text()), false),
+            (InClusterError::NoMemory(BodyMemoryFull), false),
         ] {
             assert_eq!(
-                matches!(at_caller(&error), LocalError::Away(_)),
+                matches!(at_caller(&error), InClusterError::Away(_)),
                 is_away,
                 "{error:?}"
             );

@@ -51,7 +51,7 @@ enum AttemptBody {
 }
 
 impl AttemptSource {
-    fn next(&mut self) -> Request<Body> {
+    fn next_request(&mut self) -> Request<Body> {
         let body = match &mut self.body {
             AttemptBody::Buffered(bytes) => Body::full(bytes.clone()),
             AttemptBody::Once(body) => body.take().unwrap_or_default(),
@@ -78,7 +78,7 @@ fn policies_for<'a>(
     };
     let executor = executors.apps.get(invocation.target);
     if executor.is_some_and(|executor| executor.rule.is_named) {
-        invocation.timeout = StartTimeout::NONE;
+        invocation.start_timeout = StartTimeout::NONE;
         return (executor, None);
     }
     (executor, Some(&executors.policies.lookup_retry))
@@ -141,7 +141,7 @@ impl ServiceInvoker {
         executor.run(&key, &mut call).await.map_err(ApiError::from)
     }
 
-    /// Proxies a gRPC call like [`ServiceInvoker::pass`], under the policies for the target.
+    /// Proxies a gRPC call like [`ServiceInvoker::find_and_proxy`], under the policies for the target.
     pub(super) async fn pass_guarded(
         &self,
         resources: &Resources,
@@ -151,7 +151,7 @@ impl ServiceInvoker {
         let (executor, lookup_retry) = policies_for(resources, &mut invocation);
         let Some(executor) = executor else {
             return self
-                .pass(&invocation, lookup_retry, request)
+                .find_and_proxy(&invocation, lookup_retry, request)
                 .await
                 .map_err(|failure| failure.status);
         };
@@ -192,7 +192,7 @@ impl RepeatableCall for GuardedInvocation<'_> {
     }
 
     async fn attempt(&mut self) -> Self::Response {
-        let request = self.source.next();
+        let request = self.source.next_request();
         let started_at = clock::runtime();
         self.invocation.deadline = self
             .executor
@@ -279,7 +279,7 @@ impl RepeatableCall for GuardedProxyCall<'_> {
     }
 
     async fn attempt(&mut self) -> Self::Response {
-        let request = self.source.next();
+        let request = self.source.next_request();
         let started_at = clock::runtime();
         let invoker = self.invoker;
         let invocation = &self.invocation;
@@ -287,7 +287,9 @@ impl RepeatableCall for GuardedProxyCall<'_> {
         let is_streaming = self.is_streaming;
 
         let call = async {
-            let response = invoker.pass(invocation, lookup_retry, request).await?;
+            let response = invoker
+                .find_and_proxy(invocation, lookup_retry, request)
+                .await?;
             Ok(if is_streaming {
                 response
             } else {
@@ -319,11 +321,11 @@ impl RepeatableCall for GuardedProxyCall<'_> {
             Err(failure) => return failure.outcome,
         };
 
-        let ended = response
+        let ended_code = response
             .extensions()
             .get::<EndedStatus>()
             .map(|EndedStatus(code)| *code);
-        match ended.or_else(|| grpc_code(response.headers())) {
+        match ended_code.or_else(|| grpc_code(response.headers())) {
             None | Some(0) => AttemptOutcome::Succeeded,
             Some(code) => AttemptOutcome::Failed(FailureKind::Grpc(code)),
         }

@@ -99,7 +99,7 @@ pub fn wants_events(headers: &HeaderMap) -> bool {
 }
 
 /// Marks a response as a stream of events, unless the app says that it is something else.
-pub(crate) fn mark_events(headers: &mut HeaderMap, version: http::Version) {
+pub(crate) fn mark_event_stream(headers: &mut HeaderMap, version: http::Version) {
     const EVENTS: HeaderValue = HeaderValue::from_static("text/event-stream");
     let content_type = headers.entry(CONTENT_TYPE).or_insert(EVENTS);
     if !content_type.as_bytes().starts_with(EVENTS.as_bytes()) {

@@ -54,16 +54,16 @@ pub(crate) fn from_request<B>(request: &Request<B>) -> Option<CallerIdentity> {
     }
 
     let headers = request.headers();
-    let text = |name| {
+    let header_text = |name| {
         headers
             .get(name)
             .and_then(|value| value.to_str().ok())
             .map(str::to_owned)
     };
     Some(CallerIdentity {
-        trust_domain: text(TRUST_DOMAIN).unwrap_or_else(|| DEFAULT_TRUST_DOMAIN.to_owned()),
-        namespace: text(CALLER_NAMESPACE)?,
-        app_id: text(CALLER_APP_ID)?,
+        trust_domain: header_text(TRUST_DOMAIN).unwrap_or_else(|| DEFAULT_TRUST_DOMAIN.to_owned()),
+        namespace: header_text(CALLER_NAMESPACE)?,
+        app_id: header_text(CALLER_APP_ID)?,
     })
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn remove_claims(headers: &mut HeaderMap) {
 }
 
 /// Removes the headers of this module, before the request goes to the app.
-pub(crate) fn strip(headers: &mut HeaderMap) {
+pub(crate) fn remove_trust_domain(headers: &mut HeaderMap) {
     headers.remove(TRUST_DOMAIN);
 }
 

@@ -29,7 +29,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use super::callbacks::OpenedCallback;
 use super::external::{self, ExternalClient};
 use super::failure::{
-    LocalError, UnansweredCall, check_refusal, invalid_method, no_method, no_target,
+    InClusterError, UnansweredCall, check_refusal, invalid_method, no_method, no_target,
 };
 use super::local::LocalApp;
 use super::remote::{HASH_KEY, NodeConnection, RemoteApps};
@@ -77,7 +77,7 @@ pub(crate) struct ServiceInvokerInner {
 
 impl ServiceInvoker {
     /// Starts an invoker for this node's app. It reaches only that app and URLs, until
-    /// [`connect`](Self::connect) and [`connect_services`](Self::connect_services) are called.
+    /// [`connect`](Self::connect_remote_apps) and [`connect_services`](Self::connect_services) are called.
     pub fn start(
         config: &Config,
         app: AppChannel,
@@ -143,7 +143,7 @@ impl ServiceInvoker {
     }
 
     /// Connects the invoker with the apps of other nodes.
-    pub fn connect(&self, remote: RemoteApps) {
+    pub fn connect_remote_apps(&self, remote: RemoteApps) {
         // The node does this once, when it starts.
         let _ = self.inner.resolver.remote.set(remote);
     }
@@ -247,18 +247,18 @@ impl ServiceInvoker {
             origin: self.origin,
             target,
             method: &method.path,
-            name: method.name.as_deref(),
-            key: request.headers_mut().remove(&HASH_KEY),
-            timeout,
+            grpc_name: method.name.as_deref(),
+            hash_key: request.headers_mut().remove(&HASH_KEY),
+            start_timeout: timeout,
             deadline: None,
-            is_opened: request.extensions().get::<OpenedCallback>().is_some(),
+            is_callback_opened: request.extensions().get::<OpenedCallback>().is_some(),
         };
         filter_request(request.headers_mut());
         let http_method = request.method().clone();
 
         // Resiliency policies do not apply to websockets.
         let policies = Some(ResourcePart::Resiliency).filter(|_| !tunnel::is_tunnel(&request));
-        let watch = self.watch(target, &method.path, request.headers());
+        let watch = self.measure_call(target, &method.path, request.headers());
         let result =
             match policies.and_then(|part| self.inner.resolver.resources.current_with(part)) {
                 None => self
@@ -284,7 +284,7 @@ impl ServiceInvoker {
         // The HTTP version of the connection to the callee means nothing to the caller.
         *response.version_mut() = http::Version::HTTP_11;
         if wants_events && response.status().is_success() {
-            headers::mark_events(response.headers_mut(), version);
+            headers::mark_event_stream(response.headers_mut(), version);
         }
         Ok(response)
     }
@@ -294,18 +294,18 @@ impl ServiceInvoker {
     /// # Errors
     ///
     /// The target is not found, does not admit this caller (403), or accepts no connection.
-    pub async fn reach(&self, target: &str) -> Result<(), ApiError> {
+    pub async fn check_reachable(&self, target: &str) -> Result<(), ApiError> {
         let timeout = StartTimeout::from_headers(&HeaderMap::new());
         let call = InvokeRequest {
             origin: self.origin,
-            timeout,
+            start_timeout: timeout,
             ..InvokeRequest::without_key(target)
         };
         let location = self.search(&call).find(None).await?;
 
         let is_local = matches!(location, CalleeLocation::Local);
         if is_local && !self.inner.local.channel.is_initialized() {
-            return Err(call.failure(&LocalError::NoApp).into());
+            return Err(call.failure(&InClusterError::NoApp).into());
         }
         Ok(())
     }
@@ -323,13 +323,14 @@ impl ServiceInvoker {
             let destination = self.search(call).find(lookup_retry).await?;
 
             if let CalleeLocation::Local | CalleeLocation::Node(_) = destination {
-                internal_headers::add(&mut request, call.name);
-                if call.is_opened {
-                    request
-                        .headers_mut()
-                        .insert(internal_headers::OPENED, HeaderValue::from_static("1"));
+                internal_headers::add(&mut request, call.grpc_name);
+                if call.is_callback_opened {
+                    request.headers_mut().insert(
+                        internal_headers::CALLBACK_ALLOWED,
+                        HeaderValue::from_static("1"),
+                    );
                 }
-                if call.timeout.is_none() {
+                if call.start_timeout.is_zero() {
                     request
                         .headers_mut()
                         .insert(internal_headers::FAIL_FAST, HeaderValue::from_static("1"));
@@ -354,7 +355,7 @@ impl ServiceInvoker {
                         request,
                     ))
                     .await;
-                    result.map_err(|reason| call.unanswered(reason))
+                    result.map_err(|reason| call.unanswered_failure(reason))
                 }
                 CalleeLocation::Url(url) => Box::pin(external.call_url(&url, request))
                     .await
@@ -370,7 +371,7 @@ impl ServiceInvoker {
                         request.headers_mut(),
                         call.target,
                     );
-                    identity::strip(request.headers_mut());
+                    identity::remove_trust_domain(request.headers_mut());
                     Box::pin(self.call_instance(call, lookup_retry, instance, request)).await
                 }
             }
@@ -391,20 +392,20 @@ impl ServiceInvoker {
         let mut request = RepeatableRequest::new(request, lookup_retry);
         loop {
             let error = match self
-                .call_node(&node, call.target, kind, request.next())
+                .call_node(&node, call.target, kind, request.next_request())
                 .await
             {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
 
-            let is_away = matches!(error, LocalError::Away(_));
+            let is_away = matches!(error, InClusterError::Away(_));
             let is_unread = is_away
                 || matches!(
                     error,
-                    LocalError::Node(SendError::NotSent(_) | SendError::Dial(_))
+                    InClusterError::Node(SendError::NotSent(_) | SendError::Dial(_))
                 );
-            let is_lost = matches!(error, LocalError::Node(SendError::Lost(_)));
+            let is_lost = matches!(error, InClusterError::Node(SendError::Lost(_)));
             if is_unread || is_lost {
                 node.eject();
             }
@@ -424,8 +425,15 @@ impl ServiceInvoker {
                 CalleeLocation::Node(next) => node = next,
                 CalleeLocation::Local => {
                     let result = match kind {
-                        CallKind::Unary => self.inner.local.call(call.origin, request.next()).await,
-                        CallKind::Streaming => self.inner.local.pass(request.next()).await,
+                        CallKind::Unary => {
+                            self.inner
+                                .local
+                                .call(call.origin, request.next_request())
+                                .await
+                        }
+                        CallKind::Streaming => {
+                            self.inner.local.proxy_grpc(request.next_request()).await
+                        }
                     };
                     return result.map_err(UnansweredCall::Failed);
                 }
@@ -445,8 +453,8 @@ impl ServiceInvoker {
         target: &str,
         kind: CallKind,
         mut request: Request<Body>,
-    ) -> Result<Response<Body>, LocalError> {
-        let remote = self.remote().ok_or(LocalError::NoApp)?;
+    ) -> Result<Response<Body>, InClusterError> {
+        let remote = self.remote().ok_or(InClusterError::NoApp)?;
         self.inner
             .local
             .set_caller_headers(self.origin, request.headers_mut(), target);
@@ -455,9 +463,9 @@ impl ServiceInvoker {
         let started_at = clock::monotonic();
         let result = match kind {
             CallKind::Unary => remote.call(node, request).await,
-            CallKind::Streaming => remote.pass(node, request).await,
+            CallKind::Streaming => remote.proxy_grpc(node, request).await,
         };
-        let response = check_refusal(result.map_err(LocalError::Node)?)?;
+        let response = check_refusal(result.map_err(InClusterError::Node)?)?;
 
         self.metrics().record_response_received(
             target,
@@ -485,7 +493,7 @@ impl ServiceInvoker {
 
         loop {
             let error = match instance
-                .call(&self.inner.external, request.next(), deadline)
+                .call(&self.inner.external, request.next_request(), deadline)
                 .await
             {
                 Ok(mut response) => {
@@ -527,7 +535,7 @@ impl ServiceInvoker {
     }
 
     /// Measures a call for the statistics.
-    pub(crate) fn watch<'a>(
+    pub(crate) fn measure_call<'a>(
         &'a self,
         target: &'a str,
         method: &str,

@@ -7,7 +7,7 @@ use callboard_app::caller::CALLER_APP_ID;
 use callboard_app::{AppChannel, Error as AppError, RouteAccess};
 use callboard_config::Config;
 use callboard_http::body::{Body, Error as BodyError};
-use callboard_http::grpc::headers::write_trace;
+use callboard_http::grpc::headers::add_binary_trace;
 use callboard_http::internal_headers;
 use callboard_policy::access::{CalledOperation, CallerIdentity, DEFAULT_TRUST_DOMAIN};
 use callboard_policy::verb_readings::{MAX_OTHER_VERBS, other_verbs};
@@ -20,7 +20,7 @@ use http::header::HeaderValue;
 use http::{HeaderMap, Request, Response};
 
 use super::callbacks::{refusal, refuse_callback};
-use super::failure::LocalError;
+use super::failure::InClusterError;
 use super::headers::{self, CallParties};
 use super::request::CallOrigin;
 use super::{access, identity, redirects};
@@ -45,7 +45,7 @@ impl LocalApp {
     pub fn new(config: &Config, channel: AppChannel, resources: Arc<LiveResources>) -> Self {
         // The configuration has already been checked for characters that are not allowed in
         // headers.
-        let value = |text: &str| {
+        let header_value = |text: &str| {
             HeaderValue::from_str(text).unwrap_or_else(|_| HeaderValue::from_static(""))
         };
         let app_id = config.app_id.clone();
@@ -53,9 +53,9 @@ impl LocalApp {
 
         Self {
             parties: CallParties {
-                caller: value(&app_id),
-                caller_namespace: value(&namespace),
-                callee: value(&app_id),
+                caller: header_value(&app_id),
+                caller_namespace: header_value(&namespace),
+                callee: header_value(&app_id),
             },
             app_id,
             namespace,
@@ -75,17 +75,17 @@ impl LocalApp {
         &self,
         origin: CallOrigin,
         mut request: Request<Body>,
-    ) -> Result<Response<Body>, LocalError> {
+    ) -> Result<Response<Body>, InClusterError> {
         if !self.channel.is_initialized() {
-            return Err(LocalError::NoApp);
+            return Err(InClusterError::NoApp);
         }
 
         if origin == CallOrigin::Ingress {
             self.set_caller_headers(origin, request.headers_mut(), &self.app_id);
             if let Some(reason) = self.denial_reason(&request) {
-                return Err(LocalError::Denied(reason));
+                return Err(InClusterError::Denied(reason));
             }
-            identity::strip(request.headers_mut());
+            identity::remove_trust_domain(request.headers_mut());
         } else {
             headers::set_parties(request.headers_mut(), &self.parties);
         }
@@ -101,9 +101,9 @@ impl LocalApp {
         &self,
         access: RouteAccess,
         mut request: Request<Body>,
-    ) -> Result<Response<Body>, LocalError> {
+    ) -> Result<Response<Body>, InClusterError> {
         if !self.channel.is_initialized() {
-            return Err(LocalError::NoApp);
+            return Err(InClusterError::NoApp);
         }
         if request.body().is_declared_too_large() {
             // Otherwise the app would get the first part of it.
@@ -116,7 +116,7 @@ impl LocalApp {
             .remove(internal_headers::PROXIED)
             .is_some();
         if is_proxied {
-            return self.pass(request).await;
+            return self.proxy_grpc(request).await;
         }
         self.forward_to_app(access, self.buffer_for_grpc(request).await?)
             .await
@@ -149,7 +149,8 @@ impl LocalApp {
         let allows = |operation: CalledOperation<'_>| list.allows(caller.as_ref(), operation);
         let is_allowed = match self.speaks_grpc {
             true => {
-                (!is_proxied || access::is_service(path)) && access::allows_grpc(method, allows)
+                (!is_proxied || access::is_app_grpc_method(path))
+                    && access::allows_grpc(method, allows)
             }
             false => {
                 let verb = request.method().as_str();
@@ -221,7 +222,10 @@ impl LocalApp {
     }
 
     /// Buffers the body if the app speaks gRPC, because such an app receives it in one message.
-    async fn buffer_for_grpc(&self, request: Request<Body>) -> Result<Request<Body>, LocalError> {
+    async fn buffer_for_grpc(
+        &self,
+        request: Request<Body>,
+    ) -> Result<Request<Body>, InClusterError> {
         if !self.speaks_grpc {
             return Ok(request);
         }
@@ -229,7 +233,7 @@ impl LocalApp {
         let (head, body) = request.into_parts();
         match body.collect_request(self.max_message).await {
             Ok(whole) => Ok(Request::from_parts(head, Body::full(whole))),
-            Err(BodyError::NoMemory(full)) => Err(LocalError::NoMemory(full)),
+            Err(BodyError::NoMemory(full)) => Err(InClusterError::NoMemory(full)),
             Err(error) => Err(AppError::Invalid(error.to_string()).into()),
         }
     }
@@ -239,7 +243,7 @@ impl LocalApp {
     async fn admit(
         &self,
         mut request: Request<Body>,
-    ) -> Result<(Option<PipelineRun>, Request<Body>), LocalError> {
+    ) -> Result<(Option<PipelineRun>, Request<Body>), InClusterError> {
         let run = self.channel.pipeline(&mut request);
         let (head, body) = request.into_parts();
         refuse_callback(&self.channel, &head, body.known_length()).await?;
@@ -250,14 +254,14 @@ impl LocalApp {
         &self,
         access: RouteAccess,
         request: Request<Body>,
-    ) -> Result<Response<Body>, LocalError> {
+    ) -> Result<Response<Body>, InClusterError> {
         let original_uri = request.uri().clone();
         let is_for_ingress = is_from_ingress(request.headers());
         let (run, mut request) = self.admit(request).await?;
 
         let app_id = &self.app_id;
-        let name = |path: &str| format!("CallLocal/{app_id}/{}", path.trim_start_matches('/'));
-        let mut span = self.span(&mut request, name);
+        let span_name = |path: &str| format!("CallLocal/{app_id}/{}", path.trim_start_matches('/'));
+        let mut span = self.start_span(&mut request, span_name);
         let watch =
             self.channel
                 .stats()
@@ -281,16 +285,19 @@ impl LocalApp {
     }
 
     /// Passes a gRPC call of any service to this node's app.
-    pub async fn pass(&self, request: Request<Body>) -> Result<Response<Body>, LocalError> {
+    pub async fn proxy_grpc(
+        &self,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, InClusterError> {
         // An app that speaks h2c gets such calls, too.
         let (run, mut request) = self.admit(request).await?;
-        let span = self.span(&mut request, str::to_owned);
+        let span = self.start_span(&mut request, str::to_owned);
         let watch = self.channel.stats().app_invocation(
             &self.app_id,
             request.uri().path(),
             request.headers(),
         );
-        write_trace(request.headers_mut());
+        add_binary_trace(request.headers_mut());
 
         let response = run_pipeline(run, request, Body::full, |request| {
             self.channel.proxy(request, span)
@@ -301,7 +308,7 @@ impl LocalApp {
     }
 
     /// Starts the span for a call to this node's app. `name` derives its name from the path.
-    fn span(&self, request: &mut Request<Body>, name: impl FnOnce(&str) -> String) -> Span {
+    fn start_span(&self, request: &mut Request<Body>, name: impl FnOnce(&str) -> String) -> Span {
         let uri = request.uri().clone();
         let mut span = Span::child(request.headers_mut(), span::SpanKind::Server, || {
             name(uri.path())
@@ -325,7 +332,7 @@ impl LocalApp {
 /// Returns the routes that the caller of a request may reach. The caller's node has written these
 /// headers.
 pub fn route_access(headers: &HeaderMap) -> RouteAccess {
-    if is_from_ingress(headers) && !headers.contains_key(internal_headers::OPENED) {
+    if is_from_ingress(headers) && !headers.contains_key(internal_headers::CALLBACK_ALLOWED) {
         RouteAccess::WithoutCallbacks
     } else {
         RouteAccess::All

@@ -55,11 +55,11 @@ struct DecisionCounters {
 
 impl DecisionCounters {
     fn new(outcome: &str) -> Self {
-        let counter = |policy, by| {
+        let counter = |policy, decided_by| {
             let name = format!("dapr_runtime_acl_{policy}_policy_action_{outcome}_total");
             let opts = Opts::new(
                 name,
-                format!("Calls {outcome} by {by} of the access control."),
+                format!("Calls {outcome} by {decided_by} of the access control."),
             );
             IntCounterVec::new(opts, &["trustDomain", "namespace"]).expect("the names are valid")
         };
@@ -79,7 +79,7 @@ impl InvocationMetrics {
             IntCounterVec::new(opts, labels).expect("the names are valid")
         };
 
-        let latency = "dapr_runtime_service_invocation_res_recv_latency_ms";
+        let latency_name = "dapr_runtime_service_invocation_res_recv_latency_ms";
         Self {
             requests_sent: counter(
                 "req_sent_total",
@@ -91,7 +91,7 @@ impl InvocationMetrics {
                 "Answers of those apps.",
                 &["src_app_id", "status", "type"],
             ),
-            latency: latency_histogram(spec, latency, &["src_app_id", "status"]),
+            latency: latency_histogram(spec, latency_name, &["src_app_id", "status"]),
             requests_received: counter(
                 "req_recv_total",
                 "Requests of apps of other nodes.",
@@ -128,12 +128,12 @@ impl InvocationMetrics {
         metrics.register(Ok(self.latency.clone()));
     }
 
-    /// Records an access control decision. `is_named` says whether the caller has a policy of its
+    /// Records an access control decision. `has_own_policy` says whether the caller has a policy of its
     /// own.
     pub fn record_decision(
         &self,
         caller: Option<&CallerIdentity>,
-        is_named: bool,
+        has_own_policy: bool,
         is_allowed: bool,
     ) {
         let outcome = if is_allowed {
@@ -141,7 +141,7 @@ impl InvocationMetrics {
         } else {
             &self.access.blocked
         };
-        let counter = if is_named {
+        let counter = if has_own_policy {
             &outcome.app
         } else {
             &outcome.default

@@ -17,7 +17,7 @@ use http::header::{HOST, HeaderName};
 use http::{Request, Response, Version};
 
 use super::ServiceInvoker;
-use super::failure::{LocalError, UnansweredCall};
+use super::failure::{InClusterError, UnansweredCall};
 use super::remote::HASH_KEY;
 use super::request::{InvokeRequest, StartTimeout};
 use super::resolver::CalleeLocation;
@@ -44,7 +44,7 @@ impl ServiceInvoker {
         let headers = request.headers_mut();
         let callee = headers.remove(CALLEE);
         let app_id = headers.remove(APP_ID);
-        let key = headers.remove(&HASH_KEY);
+        let hash_key = headers.remove(&HASH_KEY);
         let requested_target = callee
             .or(app_id)
             .map(|target| String::from_utf8_lossy(target.as_bytes()).into_owned());
@@ -66,18 +66,18 @@ impl ServiceInvoker {
             origin: self.origin,
             target: &target,
             method: &method,
-            name: None,
-            key,
-            timeout,
+            grpc_name: None,
+            hash_key,
+            start_timeout: timeout,
             deadline: None,
-            is_opened: false,
+            is_callback_opened: false,
         };
 
         let permit = self.calls().acquire_for_target(Version::HTTP_2, &target);
         let permit =
             permit.map_err(|overloaded| GrpcStatus::new(Code::Unavailable, overloaded.message))?;
 
-        let watch = self.watch(&target, &method, request.headers());
+        let watch = self.measure_call(&target, &method, request.headers());
         let response = match self
             .inner
             .resolver
@@ -85,7 +85,7 @@ impl ServiceInvoker {
             .current_with(ResourcePart::Resiliency)
         {
             None => self
-                .pass(&invocation, Some(&DEFAULT_LOOKUP_RETRY), request)
+                .find_and_proxy(&invocation, Some(&DEFAULT_LOOKUP_RETRY), request)
                 .await
                 .map_err(|failure| failure.status),
             Some(resources) => Box::pin(self.pass_guarded(&resources, invocation, request)).await,
@@ -95,7 +95,7 @@ impl ServiceInvoker {
     }
 
     /// Finds the callee and passes the call to it.
-    pub(super) async fn pass(
+    pub(super) async fn find_and_proxy(
         &self,
         invocation: &InvokeRequest<'_>,
         lookup_retry: Option<&RetryPolicy>,
@@ -110,7 +110,7 @@ impl ServiceInvoker {
         {
             CalleeLocation::Local => self
                 .local_app()
-                .pass(request)
+                .proxy_grpc(request)
                 .await
                 .map_err(|error| to_proxy_failure(target, error)),
             CalleeLocation::Node(node) => {
@@ -149,37 +149,37 @@ fn not_found(failure: CallFailure) -> ProxyFailure {
 }
 
 /// Builds the status for a failed call. `Unavailable` tells the client that it may retry.
-fn to_proxy_failure(target: &str, error: LocalError) -> ProxyFailure {
+fn to_proxy_failure(target: &str, error: InClusterError) -> ProxyFailure {
     let code = match &error {
-        LocalError::Denied(reason) => {
+        InClusterError::Denied(reason) => {
             return ProxyFailure {
                 status: GrpcStatus::new(Code::PermissionDenied, reason),
                 outcome: AttemptOutcome::Refused,
             };
         }
-        LocalError::App(
+        InClusterError::App(
             AppError::Lost(_)
             | AppError::Unresponsive(_)
             | AppError::TimedOut(_)
             | AppError::TooLarge { .. },
         )
-        | LocalError::Node(SendError::Lost(_) | SendError::Malformed(_)) => Code::Unknown,
-        LocalError::App(AppError::Invalid(_)) | LocalError::Node(SendError::Body(_)) => {
+        | InClusterError::Node(SendError::Lost(_) | SendError::Malformed(_)) => Code::Unknown,
+        InClusterError::App(AppError::Invalid(_)) | InClusterError::Node(SendError::Body(_)) => {
             Code::FailedPrecondition
         }
-        LocalError::NoApp
-        | LocalError::Draining
-        | LocalError::NoMemory(_)
-        | LocalError::Refused(_)
-        | LocalError::Away(_)
-        | LocalError::Service(_)
-        | LocalError::App(
+        InClusterError::NoApp
+        | InClusterError::Draining
+        | InClusterError::NoMemory(_)
+        | InClusterError::Refused(_)
+        | InClusterError::Away(_)
+        | InClusterError::Service(_)
+        | InClusterError::App(
             AppError::NotInitialized
             | AppError::Unhealthy
             | AppError::NotSent(_)
             | AppError::Forbidden,
         )
-        | LocalError::Node(
+        | InClusterError::Node(
             SendError::Dial(_) | SendError::NotSent(_) | SendError::Busy(_) | SendError::Forbidden,
         ) => Code::Unavailable,
     };

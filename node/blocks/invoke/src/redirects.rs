@@ -10,15 +10,15 @@ use http::header::{HeaderValue, LOCATION};
 /// Rewrites a `Location` that points at the callee into the path that its callers use.
 ///
 /// `callee` is a host and port, or a URL.
-pub fn remove_address(response: &mut HeaderMap, callee: &str) {
-    let location = response
+pub fn remove_address(response_headers: &mut HeaderMap, callee: &str) {
+    let location = response_headers
         .get(LOCATION)
         .and_then(|value| std::str::from_utf8(value.as_bytes()).ok());
     if let Some(Ok(path)) = location
         .and_then(|location| to_caller_path(location, callee))
         .map(HeaderValue::try_from)
     {
-        response.insert(LOCATION, path);
+        response_headers.insert(LOCATION, path);
     }
 }
 

@@ -26,7 +26,7 @@ use callboard_cluster_core::balancer::{InstanceId, InvokeCandidate, pick, pick_b
 use callboard_cluster_core::restarting::RestartingSet;
 use callboard_cluster_core::view::{AppInstance, ClusterView, NodePresence, NodeReport};
 use callboard_http::body::Body;
-use callboard_http::client::http1::{OPEN, SendError};
+use callboard_http::client::http1::{ALWAYS_OPEN, SendError};
 use callboard_http::client::http2::{Http2Pool, Http2Response as Exchange};
 use callboard_http::client::net::{DialError, ServerAddress, TlsTarget};
 use callboard_http::{internal_headers, tunnel};
@@ -137,19 +137,19 @@ impl RemoteApps {
     ) -> Option<InstanceLocation> {
         let view = self.view.borrow().clone();
         let instances = view.instances(namespace, app_id)?;
-        let serves = |instance: &AppInstance| {
+        let can_serve = |instance: &AppInstance| {
             instance.healthy && (allows_local || instance.node != self.node)
         };
         let has_ready = instances
             .nodes()
             .iter()
-            .any(|instance| serves(instance) && instance.ready);
+            .any(|instance| can_serve(instance) && instance.ready);
 
-        let choose = |allows_ejected: bool| {
-            let candidate = |instance: &AppInstance| {
-                let (load, is_ejected) = self.load(instance.node);
+        let pick_instance = |allows_ejected: bool| {
+            let to_candidate = |instance: &AppInstance| {
+                let (load, is_ejected) = self.load_and_ejection(instance.node);
                 let local = instance.node == self.node;
-                let healthy = serves(instance)
+                let healthy = can_serve(instance)
                     && (instance.ready || !has_ready)
                     && (allows_ejected || !is_ejected);
                 InvokeCandidate {
@@ -159,7 +159,7 @@ impl RemoteApps {
                     load,
                 }
             };
-            let candidates: Vec<_> = instances.nodes().iter().map(candidate).collect();
+            let candidates: Vec<_> = instances.nodes().iter().map(to_candidate).collect();
             let healthy = |id: InstanceId| {
                 candidates
                     .iter()
@@ -172,7 +172,7 @@ impl RemoteApps {
         };
 
         // Ejected instances are the last resort.
-        let node = NodeId(choose(false).or_else(|| choose(true))?.0);
+        let node = NodeId(pick_instance(false).or_else(|| pick_instance(true))?.0);
         if node == self.node {
             Some(InstanceLocation::Local)
         } else {
@@ -219,7 +219,7 @@ impl RemoteApps {
     }
 
     /// Returns the number of in-flight calls to the node, and whether it is ejected.
-    fn load(&self, node: NodeId) -> (u32, bool) {
+    fn load_and_ejection(&self, node: NodeId) -> (u32, bool) {
         let nodes = self.nodes.lock();
         nodes.get(&node).map_or((0, false), |node| {
             (node.in_flight.load(Ordering::Relaxed), node.is_ejected())
@@ -250,7 +250,7 @@ impl RemoteApps {
 
     /// Forwards a gRPC call unchanged. Unlike with [`call`](Self::call), the response keeps its
     /// trailers.
-    pub(crate) async fn pass(
+    pub(crate) async fn proxy_grpc(
         &self,
         node: &NodeConnection,
         mut request: Request<Body>,
@@ -282,7 +282,7 @@ impl RemoteApps {
             "InvokeNode".to_owned()
         });
         span.set_attribute("server.address", &node.address);
-        let response = node.connections.send(request, OPEN).await;
+        let response = node.connections.send(request, ALWAYS_OPEN).await;
         span.set_outcome(&response);
         response
     }
@@ -360,7 +360,7 @@ impl RemoteApps {
     }
 
     /// Whether the request comes from a node of this cluster.
-    pub(crate) fn admits(&self, headers: &HeaderMap) -> bool {
+    pub(crate) fn is_from_this_cluster(&self, headers: &HeaderMap) -> bool {
         headers.get(&CLUSTER) == Some(&self.cluster)
     }
 }
@@ -389,7 +389,7 @@ async fn connect(
 
 impl NodeConnection {
     /// Opens a connection if there is none. Sends no request.
-    pub async fn reach(&self) -> Result<(), SendError> {
+    pub async fn ensure_connected(&self) -> Result<(), SendError> {
         self.connections
             .ensure_connected()
             .await

@@ -61,7 +61,7 @@ impl RepeatableRequest {
     }
 
     /// The request for the next instance.
-    pub fn next(&mut self) -> Request<Body> {
+    pub fn next_request(&mut self) -> Request<Body> {
         let body = match &self.body {
             RepeatableBody::Whole(whole) => Body::full(whole.clone()),
             RepeatableBody::Streamed(body) => body.body(),
@@ -102,13 +102,13 @@ mod tests {
             .unwrap();
         tunnel::decode_request(&mut request);
         let mut request = RepeatableRequest::new(request, None);
-        let mut first = request.next().into_body();
+        let mut first = request.next_request().into_body();
         assert!(request.prepare_retry(true, false));
         client.send(Ok(Bytes::from_static(b"x"))).await.unwrap();
         assert!(first.next_chunk().await.is_err());
         assert_eq!(
             request
-                .next()
+                .next_request()
                 .into_body()
                 .next_chunk()
                 .await

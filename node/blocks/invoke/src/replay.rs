@@ -52,7 +52,7 @@ impl ReplayableBody {
             data: Vec::new(),
             trailers: None,
             limit,
-            memory: HeldMemory::unread(),
+            memory: HeldMemory::for_unread_body(),
         };
         Self(Arc::new(Mutex::new(SharedStream {
             rest: body,
@@ -195,8 +195,8 @@ impl HttpBody for BodyAttempt {
 
     fn is_end_stream(&self) -> bool {
         let stream = self.stream.lock();
-        let is_read = self.data.is_empty() && self.trailers.is_none();
-        is_read && stream.attempt == self.number && stream.rest.is_end_stream()
+        let is_replayed = self.data.is_empty() && self.trailers.is_none();
+        is_replayed && stream.attempt == self.number && stream.rest.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -23,14 +23,14 @@ pub struct InvokeRequest<'a> {
     /// The path of the method.
     pub method: &'a str,
     /// The method name for a gRPC app. See [`InvokedMethod::name`].
-    pub name: Option<&'a [u8]>,
+    pub grpc_name: Option<&'a [u8]>,
     /// The hash key that selects an instance, if the caller has sent one.
-    pub key: Option<HeaderValue>,
-    pub timeout: StartTimeout,
+    pub hash_key: Option<HeaderValue>,
+    pub start_timeout: StartTimeout,
     /// The deadline that the user's policy sets for this attempt.
     pub deadline: Option<tokio::time::Instant>,
     /// Whether a route of the ingress has opened this method, although it may be a callback.
-    pub is_opened: bool,
+    pub is_callback_opened: bool,
 }
 
 impl<'a> InvokeRequest<'a> {
@@ -41,11 +41,11 @@ impl<'a> InvokeRequest<'a> {
             origin: CallOrigin::App,
             target,
             method: "",
-            name: None,
-            key: None,
-            timeout: StartTimeout::NONE,
+            grpc_name: None,
+            hash_key: None,
+            start_timeout: StartTimeout::NONE,
             deadline: None,
-            is_opened: false,
+            is_callback_opened: false,
         }
     }
 }
@@ -88,7 +88,7 @@ impl StartTimeout {
         }
     }
 
-    pub(super) const fn is_none(self) -> bool {
+    pub(super) const fn is_zero(self) -> bool {
         self.start.is_zero()
     }
 }

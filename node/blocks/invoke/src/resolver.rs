@@ -133,8 +133,8 @@ impl AppResolver {
         call: &InvokeRequest<'_>,
     ) -> Result<CalleeLocation, ResolveError> {
         let remote = self.remote.get();
-        let key = call.key.as_ref();
-        let found = self.choose_instance(name, remote, key);
+        let hash_key = call.hash_key.as_ref();
+        let found = self.choose_instance(name, remote, hash_key);
 
         if let (Err(ResolveError::Unknown), None, Some(remote)) = (&found, name.namespace, remote)
             && call.origin == CallOrigin::App
@@ -149,7 +149,7 @@ impl AppResolver {
                     ..name
                 },
                 Some(remote),
-                key,
+                hash_key,
             );
         }
         found
@@ -161,17 +161,19 @@ impl AppResolver {
         &self,
         name: AppName<'_>,
         remote: Option<&RemoteApps>,
-        key: Option<&HeaderValue>,
+        hash_key: Option<&HeaderValue>,
     ) -> Result<CalleeLocation, ResolveError> {
         let namespace = name.namespace.unwrap_or(&self.namespace);
         // Read once: a call that found the app here goes to it, even if the node has begun to stop
         // since.
         let allows_local = !self.app.is_draining();
-        match remote.and_then(|remote| remote.choose(namespace, name.app_id, key, allows_local)) {
+        match remote
+            .and_then(|remote| remote.choose(namespace, name.app_id, hash_key, allows_local))
+        {
             Some(InstanceLocation::Remote(node)) => Ok(CalleeLocation::Node(node)),
             Some(InstanceLocation::Local) => Ok(CalleeLocation::Local),
-            None if self.is_own(name) && allows_local => Ok(CalleeLocation::Local),
-            None if self.is_own(name) => Err(ResolveError::Stopping),
+            None if self.is_own_app(name) && allows_local => Ok(CalleeLocation::Local),
+            None if self.is_own_app(name) => Err(ResolveError::Stopping),
             None if remote.is_some_and(|remote| remote.awaits_restart(namespace, name.app_id)) => {
                 Err(ResolveError::Restarting)
             }
@@ -182,7 +184,7 @@ impl AppResolver {
         }
     }
 
-    fn is_own(&self, name: AppName<'_>) -> bool {
+    fn is_own_app(&self, name: AppName<'_>) -> bool {
         name.app_id == self.app_id
             && name
                 .namespace

@@ -18,7 +18,7 @@ use callboard_resources::executor::{AttemptOutcome, CallFailure};
 use tokio::sync::watch;
 
 use super::external::ExternalClient;
-use super::failure::LocalError;
+use super::failure::InClusterError;
 use super::remote::RemoteApps;
 use super::request::{InvokeRequest, StartTimeout};
 use super::resolver::{AppResolver, CalleeLocation, ResolveError};
@@ -57,9 +57,9 @@ impl<'a> CalleeSearch<'a> {
         loop {
             let mut reach_error = None;
             let mut hint = "";
-            let unloaded = self.services().filter(|services| !services.is_loaded());
+            let unloaded_services = self.services().filter(|services| !services.is_loaded());
             let mut resolved = self.lookup();
-            if self.is_starting(&resolved) {
+            if self.should_wait_for_start(&resolved) {
                 // Boxed, because it is rare.
                 resolved = Box::pin(self.wait_for_start()).await?;
             }
@@ -67,21 +67,24 @@ impl<'a> CalleeSearch<'a> {
             match resolved {
                 // A node that has just failed may still be in the view. The next lookup finds
                 // another one.
-                Ok(CalleeLocation::Node(node)) => match node.reach().await {
+                Ok(CalleeLocation::Node(node)) => match node.ensure_connected().await {
                     Ok(()) => return Ok(CalleeLocation::Node(node)),
-                    Err(error) => reach_error = Some(LocalError::Node(error)),
+                    Err(error) => reach_error = Some(InClusterError::Node(error)),
                 },
                 Ok(CalleeLocation::Service(instance)) => {
-                    match instance.reach(self.external, call.deadline).await {
+                    match instance
+                        .ensure_connected(self.external, call.deadline)
+                        .await
+                    {
                         Ok(()) => return Ok(CalleeLocation::Service(instance)),
-                        Err(error) => reach_error = Some(LocalError::Service(error)),
+                        Err(error) => reach_error = Some(InClusterError::Service(error)),
                     }
                 }
                 Ok(destination) => return Ok(destination),
                 Err(ResolveError::Refused) => return Err(self.access_denied()),
                 // Only a service can have this name.
                 Err(ResolveError::Invalid(reason)) => {
-                    let reason = match lookup_retry.and(unloaded) {
+                    let reason = match lookup_retry.and(unloaded_services) {
                         Some(services) if services.wait_until_loaded().await => continue,
                         Some(_) => "this node has not received the registry's rows yet".to_owned(),
                         None => reason,
@@ -92,7 +95,7 @@ impl<'a> CalleeSearch<'a> {
                 Err(ResolveError::Down) => {
                     hint = ": no instance of it is UP and has a rest: endpoint"
                 }
-                Err(ResolveError::Stopping) => reach_error = Some(LocalError::Draining),
+                Err(ResolveError::Stopping) => reach_error = Some(InClusterError::Draining),
                 // The app may have started a moment ago, and this request gets no second lookup.
                 Err(ResolveError::Unknown) if !has_waited => {
                     has_waited = true;
@@ -127,7 +130,7 @@ impl<'a> CalleeSearch<'a> {
             };
 
             match reach_error {
-                None | Some(LocalError::Draining) => self.wait_until_found(backoff).await,
+                None | Some(InClusterError::Draining) => self.wait_until_found(backoff).await,
                 Some(_) => tokio::time::sleep(backoff).await,
             }
         }
@@ -140,7 +143,7 @@ impl<'a> CalleeSearch<'a> {
             "the access rules of {target} do not admit this app; a service of \
              another application also needs the property allowCrossApp=true"
         );
-        self.call.failure(&LocalError::Denied(reason))
+        self.call.failure(&InClusterError::Denied(reason))
     }
 
     /// Returns a retryable failure for a call that was never sent.
@@ -154,14 +157,14 @@ impl<'a> CalleeSearch<'a> {
         let mut local_app = self.resolver.app.watch();
         let mut views = self.remote().map(RemoteApps::views);
         let started_at = clock::monotonic();
-        let StartTimeout { start, restart } = self.call.timeout;
+        let StartTimeout { start, restart } = self.call.start_timeout;
 
         let mut timeout = start;
         let resolved = loop {
             // Marked as seen before the lookup, so that no change is missed.
             local_app.mark_unchanged();
             let resolved = self.lookup();
-            if !self.is_starting(&resolved) {
+            if !self.should_wait_for_start(&resolved) {
                 return Ok(resolved);
             }
 
@@ -218,14 +221,14 @@ impl<'a> CalleeSearch<'a> {
             return;
         };
 
-        let other = async {
+        let found_other_node = async {
             while self.lookup().is_ok_and(|callee| callee.is_ejected()) {
                 if views.changed().await.is_err() {
                     return;
                 }
             }
         };
-        let _elapsed = tokio::time::timeout(GOSSIP_DELAY, other).await;
+        let _elapsed = tokio::time::timeout(GOSSIP_DELAY, found_other_node).await;
     }
 
     /// Waits until there is an app or a service of this name, for `limit` at most.
@@ -239,12 +242,14 @@ impl<'a> CalleeSearch<'a> {
     }
 
     /// Whether the callee is starting and the call should wait for it.
-    fn is_starting(self, resolved: &ResolvedCallee) -> bool {
+    fn should_wait_for_start(self, resolved: &ResolvedCallee) -> bool {
         match resolved {
             Ok(CalleeLocation::Local) => {
-                self.resolver.app.is_starting() && !self.call.timeout.is_none()
+                self.resolver.app.is_starting() && !self.call.start_timeout.is_zero()
             }
-            Err(ResolveError::Starting | ResolveError::Restarting) => !self.call.timeout.is_none(),
+            Err(ResolveError::Starting | ResolveError::Restarting) => {
+                !self.call.start_timeout.is_zero()
+            }
             Ok(
                 CalleeLocation::Node(_)
                 | CalleeLocation::Url(_)

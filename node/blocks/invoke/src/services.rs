@@ -60,7 +60,7 @@ impl CalledInstance {
 
     /// Opens a connection if there is none. Sends no request. For `deadline`, see
     /// [`InstanceTimeoutGuard`].
-    pub async fn reach(
+    pub async fn ensure_connected(
         &self,
         client: &ExternalClient,
         deadline: Option<Instant>,
@@ -266,10 +266,10 @@ impl ServiceDirectory {
 
     /// Refreshes a cache entry from the registry.
     fn refresh(&self, target: &str, service: &mut CachedService) {
-        let (app_id, name) = target
+        let (application, name) = target
             .split_once(':')
             .unwrap_or((&self.scope.application, target));
-        let name = [&*self.scope.environment, app_id, name];
+        let name = [&*self.scope.environment, application, name];
         let caller = (&*self.scope.application, &*self.caller);
 
         let found = self
@@ -323,8 +323,8 @@ fn reuse_or_create(
 /// Chooses the instance with the fewest calls in flight, preferring those not ejected. Ties are
 /// broken at random.
 fn least_loaded(instances: &[Arc<ServiceInstance>]) -> Option<CalledInstance> {
-    let first = rand::random_range(0..instances.len().max(1));
-    let (head, tail) = instances.split_at(first.min(instances.len()));
+    let random_start = rand::random_range(0..instances.len().max(1));
+    let (head, tail) = instances.split_at(random_start.min(instances.len()));
 
     let load = |instance: &&Arc<ServiceInstance>| {
         (

@@ -13,7 +13,7 @@ mod route;
 mod subscriptions;
 
 use ::http::Request;
-use callboard_handler::{DaprApi, Handling, UnaryCall};
+use callboard_handler::{DaprApi, HandlerFuture, UnaryCall};
 use callboard_http::body::Body;
 
 pub use self::context::ConfigurationApi;
@@ -23,11 +23,15 @@ impl DaprApi for ConfigurationApi {
     type Route = ConfigurationRoute;
     type Method = ConfigurationRpc;
 
-    fn serve_http(&self, route: ConfigurationRoute, request: Request<Body>) -> Handling<'_> {
+    fn serve_http(&self, route: ConfigurationRoute, request: Request<Body>) -> HandlerFuture<'_> {
         Box::pin(http::handle(self, route, request))
     }
 
-    fn serve_grpc<'a>(&'a self, method: ConfigurationRpc, call: UnaryCall<'a>) -> Handling<'a> {
+    fn serve_grpc<'a>(
+        &'a self,
+        method: ConfigurationRpc,
+        call: UnaryCall<'a>,
+    ) -> HandlerFuture<'a> {
         Box::pin(grpc::dispatch(self, method, call))
     }
 }

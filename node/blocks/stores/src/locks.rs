@@ -7,7 +7,7 @@ mod operations;
 mod route;
 
 use ::http::Request;
-use callboard_handler::{DaprApi, Handling, UnaryCall};
+use callboard_handler::{DaprApi, HandlerFuture, UnaryCall};
 use callboard_http::body::Body;
 
 pub use self::context::LockApi;
@@ -17,11 +17,11 @@ impl DaprApi for LockApi {
     type Route = LockRoute;
     type Method = LockRpc;
 
-    fn serve_http(&self, route: LockRoute, request: Request<Body>) -> Handling<'_> {
+    fn serve_http(&self, route: LockRoute, request: Request<Body>) -> HandlerFuture<'_> {
         Box::pin(http::handle(self, route, request.into_body()))
     }
 
-    fn serve_grpc<'a>(&'a self, method: LockRpc, call: UnaryCall<'a>) -> Handling<'a> {
+    fn serve_grpc<'a>(&'a self, method: LockRpc, call: UnaryCall<'a>) -> HandlerFuture<'a> {
         Box::pin(grpc::dispatch(self, method, call))
     }
 }

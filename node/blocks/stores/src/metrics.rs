@@ -48,7 +48,7 @@ impl ComponentCalls {
 
     /// Registers the metrics for export.
     pub(crate) fn register(&self, metrics: &Metrics) {
-        for (latency, count, help) in [
+        for (latency, count_name, help) in [
             (
                 &self.state,
                 "dapr_component_state_count",
@@ -66,7 +66,7 @@ impl ComponentCalls {
             ),
         ] {
             metrics.register(Ok(latency.clone()));
-            register_counts(metrics, latency, &[(count, help)]);
+            register_counts(metrics, latency, &[(count_name, help)]);
         }
     }
 

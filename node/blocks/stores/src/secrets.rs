@@ -7,7 +7,7 @@ mod operations;
 mod route;
 
 use ::http::Request;
-use callboard_handler::{DaprApi, Handling, UnaryCall};
+use callboard_handler::{DaprApi, HandlerFuture, UnaryCall};
 use callboard_http::body::Body;
 
 pub use self::context::SecretApi;
@@ -17,11 +17,11 @@ impl DaprApi for SecretApi {
     type Route = SecretRoute;
     type Method = SecretRpc;
 
-    fn serve_http(&self, route: SecretRoute, request: Request<Body>) -> Handling<'_> {
+    fn serve_http(&self, route: SecretRoute, request: Request<Body>) -> HandlerFuture<'_> {
         Box::pin(http::handle(self, route, request))
     }
 
-    fn serve_grpc<'a>(&'a self, method: SecretRpc, call: UnaryCall<'a>) -> Handling<'a> {
+    fn serve_grpc<'a>(&'a self, method: SecretRpc, call: UnaryCall<'a>) -> HandlerFuture<'a> {
         Box::pin(grpc::dispatch(self, method, call))
     }
 }

@@ -8,7 +8,7 @@ pub(crate) mod operations;
 mod route;
 
 use ::http::Request;
-use callboard_handler::{DaprApi, Handling, UnaryCall};
+use callboard_handler::{DaprApi, HandlerFuture, UnaryCall};
 use callboard_http::body::Body;
 use callboard_telemetry::metrics::Metrics;
 
@@ -23,15 +23,15 @@ impl DaprApi for StateApi {
     type Route = StateRoute;
     type Method = StateRpc;
 
-    fn serve_http(&self, route: StateRoute, request: Request<Body>) -> Handling<'_> {
+    fn serve_http(&self, route: StateRoute, request: Request<Body>) -> HandlerFuture<'_> {
         Box::pin(http::handle(self, route, request))
     }
 
-    fn serve_grpc<'a>(&'a self, method: StateRpc, call: UnaryCall<'a>) -> Handling<'a> {
+    fn serve_grpc<'a>(&'a self, method: StateRpc, call: UnaryCall<'a>) -> HandlerFuture<'a> {
         Box::pin(grpc::dispatch(self, method, call))
     }
 
     fn register_metrics(&self, metrics: &Metrics) {
-        self.components.register(metrics);
+        self.component_metrics.register(metrics);
     }
 }

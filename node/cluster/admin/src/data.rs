@@ -383,7 +383,7 @@ pub struct SettingStores {
 
 impl SettingStores {
     /// Returns a warning if the given store is not among these. An empty name matches all.
-    pub fn warning(&self, namespace: &str, name: &str) -> Option<String> {
+    pub fn unknown_store_warning(&self, namespace: &str, name: &str) -> Option<String> {
         let matches = |filter: &str, actual: &str| filter.is_empty() || filter == actual;
         if self
             .stores
@@ -500,12 +500,18 @@ mod tests {
             }],
         };
         assert_eq!(
-            [known.warning("", "flags"), known.warning("shop", "flags")],
+            [
+                known.unknown_store_warning("", "flags"),
+                known.unknown_store_warning("shop", "flags")
+            ],
             [None, None]
         );
-        assert!(known.warning("default", "flags").is_some());
+        assert!(known.unknown_store_warning("default", "flags").is_some());
         let expected =
             "No running app defines the store nope. Known stores: flags (namespace shop).";
-        assert_eq!(known.warning("", "nope").as_deref(), Some(expected));
+        assert_eq!(
+            known.unknown_store_warning("", "nope").as_deref(),
+            Some(expected)
+        );
     }
 }

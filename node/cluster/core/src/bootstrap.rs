@@ -228,7 +228,7 @@ impl BootstrapDecision {
     }
 
     /// Returns the next step, given the promise and the latest responses.
-    pub fn next(&self) -> BootstrapStep {
+    pub fn next_step(&self) -> BootstrapStep {
         match self.promise {
             BootstrapPromise::Making(cluster) => BootstrapStep::Form(cluster),
             BootstrapPromise::Member(_) => BootstrapStep::Join(BTreeSet::new()),

@@ -25,7 +25,7 @@ impl OperatorRole {
 
     /// The file with its token in the data directory of a storage node. It exists only while the
     /// cluster requires tokens.
-    pub fn file(self, dir: &Path) -> PathBuf {
+    pub fn token_file(self, dir: &Path) -> PathBuf {
         dir.join(format!("{}-token", self.name()))
     }
 }

@@ -18,7 +18,7 @@ pub struct RemainingReplica {
     /// The node that holds it, with or without a vote.
     pub node: NodeId,
     /// The term and index of its last entry, or zeros if its log is empty.
-    pub last: (u64, u64),
+    pub last_entry: (u64, u64),
 }
 
 /// What happens to a group.
@@ -32,20 +32,20 @@ pub enum GroupFate {
     Gone,
 }
 
-/// Decides the fate of a group. `electorates` are its voter sets, as its latest replica knows them.
-pub fn decide(electorates: &[BTreeSet<NodeId>], replicas: &[RemainingReplica]) -> GroupFate {
+/// Decides the fate of a group. `voter_sets` are its voter sets, as its latest replica knows them.
+pub fn decide(voter_sets: &[BTreeSet<NodeId>], replicas: &[RemainingReplica]) -> GroupFate {
     let survives = |node: &&NodeId| replicas.iter().any(|replica| replica.node == **node);
     let has_majority =
         |voters: &BTreeSet<NodeId>| voters.iter().filter(survives).count() > voters.len() / 2;
-    if !electorates.is_empty() && electorates.iter().all(has_majority) {
+    if !voter_sets.is_empty() && voter_sets.iter().all(has_majority) {
         return GroupFate::Unharmed;
     }
 
     // The lowest node id breaks ties, so that every node reaches the same decision.
     let latest = replicas
         .iter()
-        .filter(|replica| replica.last > (0, 0))
-        .max_by_key(|replica| (replica.last, std::cmp::Reverse(replica.node)));
+        .filter(|replica| replica.last_entry > (0, 0))
+        .max_by_key(|replica| (replica.last_entry, std::cmp::Reverse(replica.node)));
     latest.map_or(GroupFate::Gone, |replica| GroupFate::Alone(replica.node))
 }
 
@@ -61,7 +61,7 @@ mod tests {
         of.iter()
             .map(|(node, term, index)| RemainingReplica {
                 node: NodeId(*node),
-                last: (*term, *index),
+                last_entry: (*term, *index),
             })
             .collect()
     }

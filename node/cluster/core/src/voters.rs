@@ -33,7 +33,7 @@ pub const LIVENESS: LivenessConfig = LivenessConfig {
 };
 
 /// Returns the number of voters in the meta group on this many registered storage nodes.
-pub const fn size(registered: usize) -> usize {
+pub const fn voter_count(registered: usize) -> usize {
     match registered {
         0..=2 => 1,
         3..=4 => 3,
@@ -51,7 +51,7 @@ pub fn target(members: &[PlacementNode], group: &ObservedGroup) -> Option<Target
     registered.dedup_by_key(|member| member.node);
 
     let mut chosen: Vec<&PlacementNode> = Vec::new();
-    let size = size(registered.len());
+    let size = voter_count(registered.len());
     while chosen.len() < size {
         let next = registered
             .iter()
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn the_size_follows_the_registered_nodes() {
         assert_eq!(
-            [0, 1, 2, 3, 4, 5, 6, 100].map(size),
+            [0, 1, 2, 3, 4, 5, 6, 100].map(voter_count),
             [1, 1, 1, 3, 3, 5, 5, 5]
         );
         assert_eq!(
@@ -330,8 +330,8 @@ mod tests {
                 &row,
                 &group,
                 CatchUpLimits {
-                    nodes: &nodes,
-                    caught_up: 0,
+                    liveness: &nodes,
+                    max_lag: 0,
                     now: Instant(0),
                 },
             )
@@ -376,7 +376,7 @@ mod tests {
             };
             let nodes: BTreeSet<_> = row.replicas.iter().map(|replica| replica.node).collect();
             prop_assert_eq!(nodes.len(), row.replicas.len());
-            prop_assert_eq!(row.voters().count(), size(registered));
+            prop_assert_eq!(row.voters().count(), voter_count(registered));
             prop_assert!(row.learners().count() <= 1);
             prop_assert!(nodes.iter().all(|node| members[node.0 as usize - 1].standing != NodeStanding::Out));
             let ids = |nodes: Vec<NodeId>| nodes.into_iter().map(|node| node.0).collect::<Vec<_>>();

@@ -107,8 +107,8 @@ struct GossipHandleInner {
     view: watch::Receiver<Arc<ClusterView>>,
     counters: Arc<GossipCounters>,
     registered: RegisteredNodes,
-    hearing: Arc<Mutex<UdpReachability>>,
-    leave: CancellationToken,
+    udp_reachability: Arc<Mutex<UdpReachability>>,
+    leave_requested: CancellationToken,
     left: CancellationToken,
 }
 
@@ -124,7 +124,7 @@ impl GossipHandle {
     pub fn start(
         config: MembershipConfig,
         sockets: Vec<BoundUdp>,
-        me: NodeAnnouncement,
+        announcement: NodeAnnouncement,
         seeds: Vec<String>,
         tasks: &Tasks,
     ) -> io::Result<Self> {
@@ -134,7 +134,7 @@ impl GossipHandle {
             config,
             Arc::new(transport),
             counters,
-            me,
+            announcement,
             seeds,
             tasks,
         ))
@@ -151,13 +151,13 @@ impl GossipHandle {
         config: MembershipConfig,
         sockets: Vec<BoundUdp>,
         (nodes, peers): (Arc<dyn NodeClient>, NodeLinks),
-        me: NodeAnnouncement,
+        announcement: NodeAnnouncement,
         seeds: Vec<String>,
         tasks: &Tasks,
     ) -> io::Result<Self> {
         let counters = Arc::new(GossipCounters::default());
         let sockets = Arc::new(GossipSockets::new(sockets, &config, counters.clone())?);
-        let (handle, channels) = Self::with_channels(&config, counters, me, seeds, tasks);
+        let (handle, channels) = Self::with_channels(&config, counters, announcement, seeds, tasks);
 
         let sources = Box::new(LinkedSources {
             nodes,
@@ -166,12 +166,12 @@ impl GossipHandle {
         });
         let follower = MemberFollower::new(config, channels, sources);
 
-        let (sender, senders) = watch::channel(None);
+        let (last_sender_tx, last_sender) = watch::channel(None);
         tasks.spawn(TaskKind::Service, "gossip", async move {
             let promoted = tokio::select! {
                 biased;
-                promoted = follower.run(senders) => promoted,
-                () = sockets.record_senders(sender) => None,
+                promoted = follower.run(last_sender) => promoted,
+                () = sockets.record_senders(last_sender_tx) => None,
             };
             if let Some((config, channels)) = promoted {
                 GossipTask::new(config, channels, sockets).run().await;
@@ -185,11 +185,11 @@ impl GossipHandle {
         config: MembershipConfig,
         transport: Arc<dyn Transport>,
         counters: Arc<GossipCounters>,
-        me: NodeAnnouncement,
+        announcement: NodeAnnouncement,
         seeds: Vec<String>,
         tasks: &Tasks,
     ) -> Self {
-        let (handle, channels) = Self::with_channels(&config, counters, me, seeds, tasks);
+        let (handle, channels) = Self::with_channels(&config, counters, announcement, seeds, tasks);
         tasks.spawn(
             TaskKind::Service,
             "gossip",
@@ -202,17 +202,17 @@ impl GossipHandle {
     fn with_channels(
         config: &MembershipConfig,
         counters: Arc<GossipCounters>,
-        me: NodeAnnouncement,
+        initial_announcement: NodeAnnouncement,
         seeds: Vec<String>,
         tasks: &Tasks,
     ) -> (Self, GossipChannels) {
-        let announcement = watch::Sender::new(me);
+        let announcement = watch::Sender::new(initial_announcement);
         let seeds = watch::Sender::new(seeds);
         let storage_nodes = watch::Sender::default();
 
         let (addresses_tx, addresses) = watch::channel(Arc::default());
         let (needs_seeds, needs_seeds_rx) = watch::channel(true);
-        let resolving = seeds::follow(
+        let resolving = seeds::keep_resolved(
             seeds.subscribe(),
             addresses_tx,
             needs_seeds_rx,
@@ -249,8 +249,8 @@ impl GossipHandle {
             view: channels.view.subscribe(),
             counters,
             registered: config.registered.clone(),
-            hearing: config.hearing.clone(),
-            leave: channels.leave.clone(),
+            udp_reachability: config.udp_reachability.clone(),
+            leave_requested: channels.leave.clone(),
             left: channels.left.clone(),
         };
 
@@ -303,7 +303,7 @@ impl GossipHandle {
     }
 
     /// Sets the nodes that the cluster's log has registered. Gossip admits only a few others.
-    pub fn register(&self, nodes: impl IntoIterator<Item = NodeId>) {
+    pub fn set_registered_nodes(&self, nodes: impl IntoIterator<Item = NodeId>) {
         self.inner.registered.replace(nodes);
     }
 
@@ -311,7 +311,7 @@ impl GossipHandle {
     /// is one itself.
     pub fn set_storage_nodes(&self, nodes: BTreeSet<NodeId>) {
         if nodes.contains(&self.inner.node) && !self.is_gossiping() {
-            self.publish(|me| me.role = ViewRole::Storage);
+            self.publish(|announcement| announcement.role = ViewRole::Storage);
         }
         self.inner
             .storage_nodes
@@ -320,14 +320,17 @@ impl GossipHandle {
 
     /// The nodes that are alive by their links, but whose UDP datagrams do not arrive here.
     pub fn unheard_by_udp(&self) -> BTreeSet<NodeId> {
-        self.inner.hearing.lock().live_blocked(clock::monotonic())
+        self.inner
+            .udp_reachability
+            .lock()
+            .live_blocked(clock::monotonic())
     }
 
     /// Notifies the other nodes that this one is leaving, so that they do not wait for it, and
     /// stops gossip. May be called again.
     pub async fn leave(&self) {
-        self.publish(|me| me.phase = AnnouncedPhase::Leaving);
-        self.inner.leave.cancel();
+        self.publish(|announcement| announcement.phase = AnnouncedPhase::Leaving);
+        self.inner.leave_requested.cancel();
 
         if tokio::time::timeout(LEAVE_TIMEOUT, self.inner.left.cancelled())
             .await

@@ -50,14 +50,14 @@ impl From<PeerError> for LinkError {
 
 /// Sends requests to other nodes. The cluster implements it over links, and tests do so in memory.
 pub trait NodeClient: Send + Sync + 'static {
-    /// Sends a body and waits for the response, at most for `limit`. If the future is dropped
+    /// Sends a body and waits for the response, at most for `timeout`. If the future is dropped
     /// early, the request is cancelled where possible.
     fn send(
         &self,
         to: NodeId,
         kind: Kind,
         body: Bytes,
-        limit: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'_, Result<Bytes, LinkError>>;
 }
 
@@ -72,10 +72,10 @@ impl dyn NodeClient {
         &'a self,
         to: NodeId,
         request: &R,
-        limit: Duration,
+        timeout: Duration,
     ) -> impl Future<Output = Result<R::Response, LinkError>> + use<'a, R, L> {
         let (kind, body) = encode_request::<R, L>(request);
-        let sent = self.send(to, kind, body, limit);
+        let sent = self.send(to, kind, body, timeout);
         async move { decode_response::<R, L>(sent.await?).map_err(LinkError::from) }
     }
 }

@@ -155,14 +155,14 @@ impl NodeLinks {
         let all_closing = closing.clone();
         let all_cut = cut;
         let stopping = tasks.clone();
-        let rounds = remotes.clone();
+        let tunnel_remotes = remotes.clone();
         // One task runs the rounds of the tunnels, and waits for the node's stop on behalf of all
         // links.
         tasks.spawn(tasks::TaskKind::Work, "peer-stop", async move {
             tokio::select! {
                 biased;
                 () = stopping.stopping() => {}
-                () = rounds.run_tunnels() => {}
+                () = tunnel_remotes.run_tunnels() => {}
             }
             all_closing.cancel();
             all_cut.cancel();
@@ -217,7 +217,7 @@ impl NodeLinks {
         self.inner.acceptor.serve(listener.into(), handlers)
     }
 
-    /// Sends a request to another node, and waits for its response at most for `limit`.
+    /// Sends a request to another node, and waits for its response at most for `timeout`.
     ///
     /// # Errors
     ///
@@ -226,10 +226,10 @@ impl NodeLinks {
         &self,
         to: NodeId,
         request: &R,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<R::Response, PeerError> {
         let (kind, body) = encode_request::<R, L>(request);
-        decode_response::<R, L>(self.call(to, PeerLane::Calls, kind, body, limit).await?)
+        decode_response::<R, L>(self.call(to, PeerLane::Calls, kind, body, timeout).await?)
     }
 
     /// Sends a request to the node at `address`: see [`NodeLinks::call_address`].
@@ -241,10 +241,10 @@ impl NodeLinks {
         &self,
         address: &str,
         request: &R,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<R::Response, PeerError> {
         let (kind, body) = encode_request::<R, L>(request);
-        let (_, body) = self.call_address(address, kind, body, limit).await?;
+        let (_, body) = self.call_address(address, kind, body, timeout).await?;
         decode_response::<R, L>(body)
     }
 
@@ -324,8 +324,8 @@ impl NodeLinks {
     /// Checks whether another process runs as this node, and describes where.
     ///
     /// The node at `address` must be that process or have links with it. Also returns `None` if no
-    /// node responds there within `limit`.
-    pub async fn find_duplicate_process(&self, address: &str, limit: Duration) -> Option<String> {
+    /// node responds there within `timeout`.
+    pub async fn find_duplicate_process(&self, address: &str, timeout: Duration) -> Option<String> {
         let target = DialTarget {
             address,
             node: None,
@@ -333,7 +333,7 @@ impl NodeLinks {
         };
         let offsets = Arc::default();
 
-        match tokio::time::timeout(limit, self.inner.dialler.dial(target, &offsets)).await {
+        match tokio::time::timeout(timeout, self.inner.dialler.dial(target, &offsets)).await {
             Ok(Ok((link, _))) => {
                 drop(SingleCallLink(link));
                 None
@@ -348,9 +348,9 @@ impl NodeLinks {
         }
     }
 
-    /// Whether a node responds at `address` within `limit`, and one of the two does not accept the
+    /// Whether a node responds at `address` within `timeout`, and one of the two does not accept the
     /// other's keys. That includes a node that encrypts its links while the other one does not.
-    pub async fn has_other_keys(&self, address: &str, limit: Duration) -> bool {
+    pub async fn has_mismatched_keys(&self, address: &str, timeout: Duration) -> bool {
         let target = DialTarget {
             address,
             node: None,
@@ -358,7 +358,7 @@ impl NodeLinks {
         };
         let offsets = Arc::default();
 
-        match tokio::time::timeout(limit, self.inner.dialler.dial(target, &offsets)).await {
+        match tokio::time::timeout(timeout, self.inner.dialler.dial(target, &offsets)).await {
             Ok(Ok((link, _))) => {
                 drop(SingleCallLink(link));
                 false

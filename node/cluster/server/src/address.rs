@@ -61,16 +61,16 @@ impl AdvertisedAddress {
         advertise: Option<&str>,
         listen_ips: &[IpAddr],
         port: u16,
-        (look_up, outward): AddressLookup,
+        (look_up, find_outbound): AddressLookup,
     ) -> Self {
         let configured_ip: Option<IpAddr> = advertise.and_then(|host| host.parse().ok());
         // A node often listens on loopback as well, for programs of its own machine.
-        let first = listen_ips
+        let preferred = listen_ips
             .iter()
             .min_by_key(|ip| (ip.is_loopback(), ip.is_ipv6()))
             .copied();
-        let ip = configured_ip.or_else(|| match first {
-            Some(ip) if ip.is_unspecified() => advertise.and_then(look_up).or_else(outward),
+        let ip = configured_ip.or_else(|| match preferred {
+            Some(ip) if ip.is_unspecified() => advertise.and_then(look_up).or_else(find_outbound),
             ip => ip,
         });
 
@@ -148,8 +148,8 @@ fn lookup_local_ip(name: &str) -> Option<IpAddr> {
         .map(|address| address.ip())
         .collect();
 
-    let is_own = |ip: &IpAddr| UdpSocket::bind((*ip, 0)).is_ok();
-    let mut external = found.iter().filter(|ip| !ip.is_loopback() && is_own(ip));
+    let is_local = |ip: &IpAddr| UdpSocket::bind((*ip, 0)).is_ok();
+    let mut external = found.iter().filter(|ip| !ip.is_loopback() && is_local(ip));
     external
         .clone()
         .find(|ip| ip.is_ipv4())

@@ -77,21 +77,23 @@ pub enum BootstrapOutcome {
 }
 
 impl ClusterBootstrap {
-    /// Loads the node's promise from `dir`, and prepares a bootstrap of `expect` nodes.
+    /// Loads the node's promise from `dir`, and prepares a bootstrap of `expected_nodes` nodes.
     ///
     /// Returns `None` if the node creates its cluster alone. Once all nodes have agreed to its
-    /// cluster, `expect` has no effect.
+    /// cluster, `expected_nodes` has no effect.
     pub fn open(
         dir: &Path,
         node: NodeId,
-        expect: u32,
+        expected_nodes: u32,
         name: &str,
         address: &str,
     ) -> anyhow::Result<Option<Self>> {
         let file = dir.join(PROMISE_FILE);
         let promise = read_promise(&file).with_context(|| format!("read {}", file.display()))?;
         match promise {
-            BootstrapPromise::Granted { proposer, .. } if expect <= 1 && proposer != node => {
+            BootstrapPromise::Granted { proposer, .. }
+                if expected_nodes <= 1 && proposer != node =>
+            {
                 anyhow::bail!(
                     "this node has promised the node of id {proposer} to be of the cluster that \
                      it makes: another one would be a second. Start it with --bootstrap-expect \
@@ -102,7 +104,7 @@ impl ClusterBootstrap {
             BootstrapPromise::Free
             | BootstrapPromise::Granted { .. }
             | BootstrapPromise::Member(_)
-                if expect <= 1 =>
+                if expected_nodes <= 1 =>
             {
                 return Ok(None);
             }
@@ -112,7 +114,7 @@ impl ClusterBootstrap {
             | BootstrapPromise::Making(_) => {}
         }
 
-        let decision = BootstrapDecision::new(node, usize::try_from(expect)?, promise);
+        let decision = BootstrapDecision::new(node, usize::try_from(expected_nodes)?, promise);
         let state = Mutex::new(BootstrapProgress {
             decision,
             peers: BTreeMap::new(),
@@ -160,11 +162,11 @@ impl ClusterBootstrap {
         &self,
         peers: &NodeLinks,
         join: &[String],
-        local: Option<&LocalNodes>,
+        local_nodes: Option<&LocalNodes>,
     ) -> anyhow::Result<BootstrapOutcome> {
         let mut last_logged: Option<(MissingNodes, Instant)> = None;
         loop {
-            let next = self.inner.state.lock().await.decision.next();
+            let next = self.inner.state.lock().await.decision.next_step();
             let missing = match next {
                 BootstrapStep::Form(cluster) => {
                     tracing::info!(%cluster, "all have agreed: this node makes the cluster");
@@ -177,7 +179,7 @@ impl ClusterBootstrap {
                     let mut state = self.inner.state.lock().await;
                     // The node may have agreed to another node's proposal since.
                     let proposal = |decision: &mut BootstrapDecision| {
-                        if decision.next() == BootstrapStep::Propose {
+                        if decision.next_step() == BootstrapStep::Propose {
                             decision.propose(ClusterId(rand::random()));
                         }
                     };
@@ -200,7 +202,7 @@ impl ClusterBootstrap {
                 }
             }
 
-            self.query_all(peers, join, local).await?;
+            self.query_all(peers, join, local_nodes).await?;
             tokio::time::sleep(QUERY_INTERVAL).await;
         }
     }
@@ -209,14 +211,14 @@ impl ClusterBootstrap {
         &self,
         peers: &NodeLinks,
         join: &[String],
-        local: Option<&LocalNodes>,
+        local_nodes: Option<&LocalNodes>,
     ) -> anyhow::Result<()> {
         let mut addresses = BTreeSet::from_iter(resolve_all(join).await);
         addresses.extend(
-            local
+            local_nodes
                 .iter()
-                .flat_map(|local| local.peers())
-                .flat_map(|entry| entry.peer),
+                .flat_map(|local_nodes| local_nodes.peers())
+                .flat_map(|entry| entry.peer_addresses),
         );
         addresses.extend(self.inner.state.lock().await.peers.keys().cloned());
         addresses.remove(&self.inner.address);

@@ -53,12 +53,12 @@ pub async fn monitor(own_clock: OwnClock, joined: Arc<JoinedNode>, leadership: G
                 joined.owners().stop_firing();
                 // Other nodes take over what they can. The verdict then ends the ownership of the
                 // rest.
-                let _ = tokio::time::timeout(HANDOVER_TIMEOUT, leadership.leave_all()).await;
+                let _ = tokio::time::timeout(HANDOVER_TIMEOUT, leadership.hand_over_all()).await;
                 own_clock.set_off(offset);
             }
             (Some(offset), _) => {
                 // The node may have been elected as a leader since.
-                let _ = tokio::time::timeout(HANDOVER_TIMEOUT, leadership.leave_all()).await;
+                let _ = tokio::time::timeout(HANDOVER_TIMEOUT, leadership.hand_over_all()).await;
                 own_clock.set_off(offset);
             }
             (None, 0) => {

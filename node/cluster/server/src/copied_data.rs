@@ -56,7 +56,7 @@ async fn find_other_process(
         return Some(format!(
             "process {} on this machine, with {}",
             entry.pid,
-            entry.data.display()
+            entry.data_dir.display()
         ));
     }
 

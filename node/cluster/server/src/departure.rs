@@ -167,7 +167,7 @@ impl NodeDeparture {
             self.joined
                 .tasks()
                 .spawn(TaskKind::Work, "hand-over", async move {
-                    departure.leadership.leave_all().await;
+                    departure.leadership.hand_over_all().await;
                     departure.handing_over.store(false, Ordering::Release);
                 });
         }
@@ -202,11 +202,11 @@ impl NodeDeparture {
                 .count()
         };
         // Before the mark, the planner may still give the node a replica.
-        let is_free = |state: &Arc<MetaState>| {
+        let holds_nothing = |state: &Arc<MetaState>| {
             state.nodes.get(&node).is_none_or(|record| record.leaving) && placed(state) == 0
         };
         let mut meta = self.joined.meta.watch();
-        let is_emptied = tokio::time::timeout(timeout, meta.wait_for(is_free))
+        let is_emptied = tokio::time::timeout(timeout, meta.wait_for(holds_nothing))
             .await
             .is_ok_and(|seen| seen.is_ok());
 
@@ -283,11 +283,11 @@ impl NodeDeparture {
                 .map(|report| report.slowest_sync >= SLOW_SYNC)
         };
         // A slow disk is acceptable only if the leaving node's disk is slow too.
-        let is_fit = |other: &NodeId| {
+        let is_suitable = |other: &NodeId| {
             is_slow(other).is_some_and(|slow| !slow || is_slow(&leaving) == Some(true))
         };
 
-        match (others.is_empty(), others.iter().any(is_fit)) {
+        match (others.is_empty(), others.iter().any(is_suitable)) {
             (true, _) => Err(Error::LastStorageNode),
             (false, false) => Err(Error::NoHealthyTarget),
             (false, true) => Ok(()),

@@ -20,7 +20,7 @@ use callboard_base::tasks::TaskKind;
 use callboard_config::DataDir;
 use callboard_os::ballast;
 use callboard_os::ballast::BallastFacts;
-use callboard_os::disk_space::{DiskMonitor, TopicPressure, directory_size, free_bytes};
+use callboard_os::disk_space::{DiskMonitor, TopicPressure, directory_size, free_and_total_bytes};
 use callboard_raft::PartitionReplica;
 use callboard_storage::{CompactionSpace, DiskPlan};
 
@@ -170,13 +170,13 @@ impl DiskUpkeep {
                 let plan = DiskPlan::new(size);
                 free < plan.reserve() / 4 * 3 + self.joined.groups().compaction_debt(plan)
             };
-            let is_paused = self.disk.is_full()
-                && free_bytes(&self.joined.local.dir).is_some_and(is_low_on_space);
+            let should_pause = self.disk.is_full()
+                && free_and_total_bytes(&self.joined.local.dir).is_some_and(is_low_on_space);
 
-            if is_paused != was_paused {
-                was_paused = is_paused;
+            if should_pause != was_paused {
+                was_paused = should_pause;
                 let groups = self.joined.groups().clone();
-                let Ok(()) = spawn_blocking(move || groups.pause_compactions(is_paused)).await
+                let Ok(()) = spawn_blocking(move || groups.pause_compactions(should_pause)).await
                 else {
                     return;
                 };
@@ -192,14 +192,16 @@ impl DiskUpkeep {
             clock::next_beat(COMPACTION_INTERVAL).await;
             // A compaction begins with a flush, and a flush that fails ends the node.
             let can_flush = |(free, _)| free > 2 * groups.unflushed_bytes() + FLUSH_OVERHEAD;
-            if !self.disk.is_short() || !free_bytes(&self.joined.local.dir).is_some_and(can_flush) {
+            if !self.disk.is_short()
+                || !free_and_total_bytes(&self.joined.local.dir).is_some_and(can_flush)
+            {
                 continue;
             }
 
             let started = clock::monotonic();
             let dir = self.joined.local.dir.clone();
             let available_space = move || {
-                let (free, size) = free_bytes(&dir).unwrap_or_default();
+                let (free, size) = free_and_total_bytes(&dir).unwrap_or_default();
                 CompactionSpace {
                     plan: DiskPlan::new(size),
                     free,
@@ -219,9 +221,9 @@ impl DiskUpkeep {
         let mut free_before = 0;
         let mut store = 0;
         let mut last_applied = None;
-        let mut grows_from = clock::monotonic();
+        let mut may_grow_at = clock::monotonic();
 
-        while let Some((free, size)) = free_bytes(dir) {
+        while let Some((free, size)) = free_and_total_bytes(dir) {
             let plan = DiskPlan::new(size);
             let held = ballast::allocated_bytes(dir);
             let applied = Some(self.applied_indexes());
@@ -235,13 +237,13 @@ impl DiskUpkeep {
                 plan,
                 held,
                 store,
-                debt,
+                compaction_debt: debt,
                 free,
                 free_before,
             }
             .target_size();
 
-            if target_size < held || (target_size > held && grows_from <= clock::monotonic()) {
+            if target_size < held || (target_size > held && may_grow_at <= clock::monotonic()) {
                 let dir = dir.clone();
                 if let Ok(Err(error)) =
                     spawn_blocking(move || ballast::resize(&dir, target_size)).await
@@ -250,7 +252,7 @@ impl DiskUpkeep {
                         %error,
                         "cannot resize the ballast: on a full disk this node may not start"
                     );
-                    grows_from = clock::monotonic().saturating_add(BALLAST_RETRY_DELAY);
+                    may_grow_at = clock::monotonic().saturating_add(BALLAST_RETRY_DELAY);
                 }
             }
 

@@ -1,7 +1,7 @@
 //! The query for a node's disk usage, which is measured only on request.
 
 use callboard_network::peer::PeerHandlers;
-use callboard_os::disk_space::{directory_size, free_bytes};
+use callboard_os::disk_space::{directory_size, free_and_total_bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::disk::STORE;
@@ -28,6 +28,6 @@ pub(crate) fn serve(handlers: PeerHandlers, joined: &JoinedNode) -> PeerHandlers
     let dir = joined.local.dir.clone();
     handlers.serve_query(move |_: DiskUsageQuery| DiskUsage {
         data_bytes: directory_size(&dir.join(STORE)),
-        free_bytes: free_bytes(&dir).map(|(free, _)| free),
+        free_bytes: free_and_total_bytes(&dir).map(|(free, _)| free),
     })
 }

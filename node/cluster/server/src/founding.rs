@@ -67,28 +67,28 @@ pub(crate) struct AddressClaimed {
     pub is_proven: bool,
 }
 
-/// Listens for claims before the shared store in `directory` bootstraps its cluster. The store's
+/// Listens for claims before the shared store in `store_dir` bootstraps its cluster. The store's
 /// node has a port of its own, so the node beside the app does this: other machines know its port.
-/// `dir` is the directory of that node.
+/// `node_dir` is the directory of that node.
 ///
 /// # Errors
 ///
 /// Another cluster of this name has a member on this machine.
 pub async fn check_before_shared_store(
-    directory: &Path,
-    dir: &Path,
+    store_dir: &Path,
+    node_dir: &Path,
     config: &Config,
     listeners: &PeerListeners,
 ) -> anyhow::Result<()> {
     if !config.is_reachable(PortPurpose::Peer) || config.role == Some(NodeRole::Gateway) {
         return Ok(());
     }
-    let directory = SharedStoreDirectory::open(directory, &config.cluster)?;
-    if directory.has_store() || !directory.other_clusters().is_empty() {
+    let store_dir = SharedStoreDirectory::open(store_dir, &config.cluster)?;
+    if store_dir.has_store() || !store_dir.other_clusters().is_empty() {
         return Ok(());
     }
 
-    let secured = Keyring::new(config, dir)?.secure(None, KeySource::Bootstraps)?;
+    let secured = Keyring::new(config, node_dir)?.secure(None, KeySource::Bootstraps)?;
     wait_until_unclaimed(|| {
         listen_for_claim(config, listeners, secured.clone(), MemberScope::Machine)
     })
@@ -251,7 +251,7 @@ impl ClaimVerifier {
         contact: ForeignContact,
         stage: impl Fn() -> MembershipStage,
     ) -> Option<AddressClaimed> {
-        let at = match contact {
+        let sender_address = match contact {
             // A hello does not name the sender's port. Most clusters use the same one on all
             // machines.
             ForeignContact::Hello(ip) | ForeignContact::RefusedHello(ip) => {
@@ -260,20 +260,23 @@ impl ClaimVerifier {
             ForeignContact::Gossip(from) => from.to_string(),
         };
 
-        let evidence = self.fetch_evidence(&at).await.with_contact(contact);
+        let evidence = self
+            .fetch_evidence(&sender_address)
+            .await
+            .with_contact(contact);
         if stage().must_yield(evidence) {
             return Some(AddressClaimed {
-                at,
+                at: sender_address,
                 is_proven: evidence == ClaimEvidence::Listed,
             });
         }
 
         if evidence != ClaimEvidence::Nothing
             && self.warned.len() < MAX_WARNINGS
-            && self.warned.insert(at.clone())
+            && self.warned.insert(sender_address.clone())
         {
             tracing::warn!(
-                at,
+                at = sender_address,
                 "another cluster of this name sends to this node, and does not prove that it has \
                  a member here. If this node belongs to it, start the node with an empty data \
                  directory and --join"
@@ -289,7 +292,10 @@ impl ClaimVerifier {
             .request_at_address(address, &request, RESPONSE_TIMEOUT)
             .await
         else {
-            let has_other_keys = self.links.has_other_keys(address, RESPONSE_TIMEOUT).await;
+            let has_other_keys = self
+                .links
+                .has_mismatched_keys(address, RESPONSE_TIMEOUT)
+                .await;
             return if has_other_keys {
                 ClaimEvidence::OtherKeys
             } else {

@@ -73,7 +73,8 @@ impl GossipSync {
 
             self.update_addresses(&current_view, &state, &machine_peers, &mut addressed);
             self.update_seeds(&current_view, &state, machine_peers);
-            self.gossip.register(state.nodes.keys().copied());
+            self.gossip
+                .set_registered_nodes(state.nodes.keys().copied());
             self.gossip.set_storage_nodes(storage_nodes(&state));
             self.joined
                 .local
@@ -158,7 +159,7 @@ impl GossipSync {
         warned.retain(|node| other_clusters.iter().any(|entry| entry.node == *node));
 
         ours.iter()
-            .filter_map(|entry| Some((entry.node, entry.peer.first()?.clone())))
+            .filter_map(|entry| Some((entry.node, entry.peer_addresses.first()?.clone())))
             .collect()
     }
 
@@ -220,7 +221,7 @@ impl GossipSync {
                 .collect();
 
             let needs_election = |status: &callboard_raft::GroupStatus| {
-                let votes = status
+                let is_voter = status
                     .voters
                     .iter()
                     .any(|voters| voters.contains(&status.replica));
@@ -241,7 +242,7 @@ impl GossipSync {
                     .is_some_and(|(_, leader)| dead.contains(&leader));
 
                 // Without a majority, no election can succeed.
-                votes && has_majority() && status.role != ReplicaRole::Leader && is_leader_dead
+                is_voter && has_majority() && status.role != ReplicaRole::Leader && is_leader_dead
             };
 
             let orphaned: Vec<_> = if dead.is_empty() {

@@ -52,7 +52,7 @@ pub enum ReplicaFlaw {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaHealth {
     pub node: NodeId,
-    pub votes: bool,
+    pub is_voter: bool,
     /// Why the replica does not count, or `None` if it does.
     pub flaw: Option<ReplicaFlaw>,
 }
@@ -65,7 +65,7 @@ pub struct GroupHealth {
     pub has_leader: bool,
     /// The sets of voters, each of which needs its majority: by the leader's report, else by the
     /// row.
-    pub electorates: Vec<BTreeSet<NodeId>>,
+    pub voter_sets: Vec<BTreeSet<NodeId>>,
     pub replicas: Vec<ReplicaHealth>,
     /// Whether the nodes of a majority run. They may still be unable to serve.
     pub has_majority: bool,
@@ -155,7 +155,7 @@ impl ClusterHealth {
         let voters = self
             .groups
             .iter()
-            .flat_map(|group| &group.electorates)
+            .flat_map(|group| &group.voter_sets)
             .flatten()
             .copied();
         let planned = state
@@ -183,7 +183,7 @@ impl ClusterHealth {
     /// fit together.
     pub fn is_changing(&self) -> bool {
         let is_late = |replica: &ReplicaHealth| {
-            replica.votes
+            replica.is_voter
                 && matches!(
                     replica.flaw,
                     Some(ReplicaFlaw::NoRecentContact | ReplicaFlaw::Behind)
@@ -249,11 +249,11 @@ impl ClusterHealth {
                 .filter(|flaw| !matches!(flaw, ReplicaFlaw::ShortDisk | ReplicaFlaw::Corrupt))
         };
         let own_replicas = replicas().filter(|replica| {
-            replica.node == node && (replica.votes || history == ProbeHistory::NeverReady)
+            replica.node == node && (replica.is_voter || history == ProbeHistory::NeverReady)
         });
         let flaw = own_replicas.filter_map(blocking_flaw).min()?;
 
-        let voters = || replicas().filter(|replica| replica.votes && replica.node != node);
+        let voters = || replicas().filter(|replica| replica.is_voter && replica.node != node);
         // A leader with a slow disk makes its followers late. So the only node with a slow disk is
         // never ready.
         let syncs = |replica: &ReplicaHealth| {
@@ -283,7 +283,7 @@ fn survives(group: &GroupHealth, row: &PartitionRecord, fails: impl Fn(NodeId) -
     let counted = group
         .replicas
         .iter()
-        .filter(|replica| replica.votes && replica.flaw.is_none());
+        .filter(|replica| replica.is_voter && replica.flaw.is_none());
     let survivors: BTreeSet<NodeId> = counted
         .map(|replica| replica.node)
         .filter(|node| !fails(*node))
@@ -291,7 +291,7 @@ fn survives(group: &GroupHealth, row: &PartitionRecord, fails: impl Fn(NodeId) -
     let planned_survivors = row.voters().filter(|placed| !fails(placed.node)).count();
 
     group.has_leader
-        && spare_voters(&group.electorates, &survivors).is_some()
+        && spare_voters(&group.voter_sets, &survivors).is_some()
         && 2 * planned_survivors > row.voters().count()
 }
 
@@ -315,7 +315,7 @@ fn awaits_replica(
     // A voter has caught up once. If it is late again, `ClusterHealth::readiness_flaw` compares it
     // with the others.
     let is_current = |replica: &ReplicaHealth| {
-        replica.votes
+        replica.is_voter
             || !matches!(
                 replica.flaw,
                 Some(ReplicaFlaw::NoRecentContact | ReplicaFlaw::Behind)
@@ -341,7 +341,7 @@ impl HealthEvidence<'_> {
         let leader = find_leader(self.reports, group).map(|(_, report)| report);
         let planned: BTreeSet<NodeId> = row.voters().map(|placed| placed.node).collect();
         let planned_spare = planned.len().saturating_sub(1) / 2;
-        let (electorates, replicas): (_, Vec<_>) = match leader {
+        let (voter_sets, replicas): (_, Vec<_>) = match leader {
             Some(leader) => (
                 leader.voter_sets(),
                 leader
@@ -361,12 +361,12 @@ impl HealthEvidence<'_> {
 
         let counted: BTreeSet<NodeId> = replicas
             .iter()
-            .filter(|replica| replica.votes && replica.flaw.is_none())
+            .filter(|replica| replica.is_voter && replica.flaw.is_none())
             .map(|replica| replica.node)
             .collect();
         // A group that is about to give up voters does not promise them.
         let spare = leader
-            .and_then(|_| spare_voters(&electorates, &counted))
+            .and_then(|_| spare_voters(&voter_sets, &counted))
             .unwrap_or(0)
             .min(planned_spare);
         let is_complete = leader.is_some()
@@ -376,9 +376,9 @@ impl HealthEvidence<'_> {
         GroupHealth {
             group,
             has_leader: leader.is_some(),
-            has_majority: spare_voters(&electorates, self.running).is_some(),
+            has_majority: spare_voters(&voter_sets, self.running).is_some(),
             may_stop: spare > 0 || (planned_spare == 0 && is_complete),
-            electorates,
+            voter_sets,
             replicas,
             spare,
         }
@@ -386,7 +386,7 @@ impl HealthEvidence<'_> {
 
     /// Assesses a replica by its leader's report and its own.
     fn assess_with_leader(&self, leader: &GroupReport, member: &ReplicaReport) -> ReplicaHealth {
-        let votes = member.votes || (leader.is_joint && member.incoming);
+        let is_voter = member.is_voter || (leader.is_joint && member.is_incoming_voter);
         let flaw = self.flaw(member.node, |report| {
             if member.replica == leader.replica {
                 return None;
@@ -398,18 +398,18 @@ impl HealthEvidence<'_> {
                 return Some(ReplicaFlaw::Behind);
             };
 
-            let expected = leader.expected.unwrap_or(leader.last_log);
+            let expected = leader.expected_index.unwrap_or(leader.last_log);
             let since_contact = member.last_contact.filter(|_| follower.term == leader.term);
             let index = member.matched.min(follower.applied);
-            let has_stale_voters = votes && follower.voter_sets() != leader.voter_sets();
+            let has_stale_voters = is_voter && follower.voter_sets() != leader.voter_sets();
             lag_flaw(since_contact, index, expected)
                 .or(has_stale_voters.then_some(ReplicaFlaw::Behind))
-                .or((votes && follower.restricted).then_some(ReplicaFlaw::Restricted))
+                .or((is_voter && follower.restricted).then_some(ReplicaFlaw::Restricted))
         });
 
         ReplicaHealth {
             node: member.node,
-            votes,
+            is_voter,
             flaw,
         }
     }
@@ -431,7 +431,7 @@ impl HealthEvidence<'_> {
 
         ReplicaHealth {
             node,
-            votes: true,
+            is_voter: true,
             flaw,
         }
     }
@@ -518,14 +518,14 @@ pub fn running_nodes(
 
 /// Returns how many more voters are among `nodes` than the majority of each set needs, or `None` if
 /// a set has no majority there.
-fn spare_voters(electorates: &[BTreeSet<NodeId>], nodes: &BTreeSet<NodeId>) -> Option<usize> {
+fn spare_voters(voter_sets: &[BTreeSet<NodeId>], nodes: &BTreeSet<NodeId>) -> Option<usize> {
     let spare = |voters: &BTreeSet<NodeId>| {
         voters
             .intersection(nodes)
             .count()
             .checked_sub(voters.len() / 2 + 1)
     };
-    electorates.iter().map(spare).min().flatten()
+    voter_sets.iter().map(spare).min().flatten()
 }
 
 /// Whether two nodes with replicas have no direct link.

@@ -29,7 +29,10 @@ pub fn imported_into(directory: &Path) -> Vec<String> {
     let modified = |file: &Path| fs::metadata(file)?.modified();
     let marker = directory.join(IMPORTED_FILE);
     // Each node that uses the directory writes to its lock file.
-    let is_current = match (modified(&marker), modified(&directory.join(data_dir::LOCK))) {
+    let is_current = match (
+        modified(&marker),
+        modified(&directory.join(data_dir::LOCK_FILE)),
+    ) {
         (Ok(imported), Ok(used)) => imported >= used,
         (imported, _) => imported.is_ok(),
     };
@@ -119,7 +122,7 @@ mod tests {
     fn data_is_imported_until_a_node_uses_its_directory_again() {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path();
-        let lock = File::create(directory.join(data_dir::LOCK)).unwrap();
+        let lock = File::create(directory.join(data_dir::LOCK_FILE)).unwrap();
         assert_eq!(imported_into(directory), [] as [String; 0]);
         for cluster in ["a", "b", "a"] {
             mark_imported(directory, cluster).unwrap();

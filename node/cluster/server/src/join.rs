@@ -92,7 +92,7 @@ pub(crate) struct ClusterJoin<'a> {
 impl ClusterJoin<'_> {
     /// Bootstraps or joins a cluster if the node has none, and registers the node on this machine.
     pub async fn join_or_form(&self) -> anyhow::Result<()> {
-        if !self.groups().is_empty() {
+        if !self.groups().needs_cluster() {
             return self.register_locally(None);
         }
         match self.mode {
@@ -102,8 +102,8 @@ impl ClusterJoin<'_> {
         }
 
         if let Some(former) = &self.local.former_membership {
-            let local_token = keyring::read_token(&self.local.dir.join(keyring::TOKEN))?;
-            self.secure(KeySource::Joins { local_token })?;
+            let local_token = keyring::read_token(&self.local.dir.join(keyring::TOKEN_FILE))?;
+            self.secure_links(KeySource::Joins { local_token })?;
             let addresses = || {
                 former
                     .others
@@ -122,7 +122,7 @@ impl ClusterJoin<'_> {
 
         let join = &self.local.config.join;
         if !join.is_empty() {
-            self.secure(KeySource::Joins { local_token: None })?;
+            self.secure_links(KeySource::Joins { local_token: None })?;
             self.join_any(|| join.clone()).await?;
             return self.register_locally(None);
         }
@@ -159,7 +159,7 @@ impl ClusterJoin<'_> {
                 return Box::pin(self.join_or_form()).await.map(|()| true);
             }
 
-            self.secure(KeySource::Joins { local_token: None })?;
+            self.secure_links(KeySource::Joins { local_token: None })?;
             let until = clock::monotonic().saturating_add(CLAIM_RECHECK_INTERVAL);
             let addresses = || {
                 if clock::monotonic() < until {
@@ -185,7 +185,7 @@ impl ClusterJoin<'_> {
             .flat_map(|neighbours| neighbours.peers());
         let on_machine = on_machine
             .filter(|entry| entry.cluster.is_some())
-            .flat_map(|entry| entry.peer);
+            .flat_map(|entry| entry.peer_addresses);
         self.local
             .config
             .join
@@ -197,7 +197,7 @@ impl ClusterJoin<'_> {
 
     /// Bootstraps a single-node cluster, unless another cluster has a member at its address.
     async fn form_alone(&self) -> anyhow::Result<()> {
-        self.secure(KeySource::Bootstraps)?;
+        self.secure_links(KeySource::Bootstraps)?;
 
         let LocalNode {
             config,
@@ -215,7 +215,7 @@ impl ClusterJoin<'_> {
         })
         .await?;
 
-        self.bootstrap(ClusterId(rand::random())).await
+        self.create_cluster(ClusterId(rand::random())).await
     }
 
     /// Joins the cluster of this name that runs on this machine, or bootstraps it.
@@ -231,7 +231,11 @@ impl ClusterJoin<'_> {
                 .into_iter()
                 .filter(|entry| entry.cluster.is_some())
         };
-        let addresses = || others().flat_map(|entry| entry.peer).collect::<Vec<_>>();
+        let addresses = || {
+            others()
+                .flat_map(|entry| entry.peer_addresses)
+                .collect::<Vec<_>>()
+        };
 
         loop {
             if others().next().is_none() && !self.former_members.is_empty() {
@@ -262,9 +266,9 @@ impl ClusterJoin<'_> {
                 break;
             }
 
-            let local_token =
-                others().find_map(|entry| keyring::read_token(entry.token.as_ref()?).transpose());
-            self.secure(KeySource::Joins {
+            let local_token = others()
+                .find_map(|entry| keyring::read_token(entry.join_token_file.as_ref()?).transpose());
+            self.secure_links(KeySource::Joins {
                 local_token: local_token.transpose()?,
             })?;
 
@@ -292,8 +296,8 @@ impl ClusterJoin<'_> {
         // again and again.
         anyhow::ensure!(directory.other_clusters().is_empty(), OtherCluster);
 
-        self.secure(KeySource::Bootstraps)?;
-        self.bootstrap(ClusterId(rand::random())).await?;
+        self.secure_links(KeySource::Bootstraps)?;
+        self.create_cluster(ClusterId(rand::random())).await?;
         self.register_locally(guard)
     }
 
@@ -301,12 +305,12 @@ impl ClusterJoin<'_> {
     /// change meanwhile.
     async fn join_shared_store(&self, directory: &SharedStoreDirectory) -> anyhow::Result<()> {
         loop {
-            let entrances = directory.join_targets();
-            if !entrances.is_empty() {
-                let local_token = entrances
-                    .iter()
-                    .find_map(|entry| keyring::read_token(entry.token.as_ref()?).transpose());
-                self.secure(KeySource::Joins {
+            let targets = directory.join_targets();
+            if !targets.is_empty() {
+                let local_token = targets.iter().find_map(|entry| {
+                    keyring::read_token(entry.join_token_file.as_ref()?).transpose()
+                });
+                self.secure_links(KeySource::Joins {
                     local_token: local_token.transpose()?,
                 })?;
 
@@ -314,7 +318,7 @@ impl ClusterJoin<'_> {
                     directory
                         .join_targets()
                         .into_iter()
-                        .flat_map(|entry| entry.peer)
+                        .flat_map(|entry| entry.peer_addresses)
                         .collect()
                 };
                 if self.join_any(addresses).await? {
@@ -336,17 +340,17 @@ impl ClusterJoin<'_> {
     fn role(&self) -> Option<NodeRole> {
         // Nodes that make the cluster together store its data together, and one that stored data
         // before does so again.
-        let stored = match &self.local.former_membership {
+        let should_store = match &self.local.former_membership {
             Some(former) => former.stored,
             None => self.bootstrap.is_some() || self.local.config.bootstrap.expect > 1,
         };
         self.local
             .config
             .role
-            .or(stored.then_some(NodeRole::Storage))
+            .or(should_store.then_some(NodeRole::Storage))
     }
 
-    fn secure(&self, source: KeySource) -> anyhow::Result<()> {
+    fn secure_links(&self, source: KeySource) -> anyhow::Result<()> {
         self.local
             .peers
             .secure(self.local.keyring.secure(None, source)?);
@@ -362,7 +366,7 @@ impl ClusterJoin<'_> {
             .agree(&self.local.peers, &self.local.config.join, self.neighbours)
             .await?
         {
-            BootstrapOutcome::Create(cluster) => self.bootstrap(cluster).await?,
+            BootstrapOutcome::Create(cluster) => self.create_cluster(cluster).await?,
             BootstrapOutcome::Join(addresses) => {
                 let joined = self.join_any(|| addresses.clone()).await?;
                 anyhow::ensure!(joined, "no node has said where the cluster is");
@@ -377,7 +381,7 @@ impl ClusterJoin<'_> {
     }
 
     /// Creates the cluster, with this node as its first storage node.
-    async fn bootstrap(&self, cluster: ClusterId) -> anyhow::Result<()> {
+    async fn create_cluster(&self, cluster: ClusterId) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.local.config.role != Some(NodeRole::Gateway),
             "--role gateway: a gateway holds no data and joins a cluster that does; give --join, \
@@ -414,10 +418,10 @@ impl ClusterJoin<'_> {
     pub fn entry(&self) -> LocalEntry {
         let state = self.groups().meta().state();
         LocalEntry {
-            peer: vec![self.record.address.clone()],
+            peer_addresses: vec![self.record.address.clone()],
             cluster: state.cluster,
             ephemeral: state.settings.as_ref().unwrap_or(&self.settings).ephemeral,
-            token: self.local.keyring.token_file(),
+            join_token_file: self.local.keyring.token_file(),
             uses_shared_store: match self.mode {
                 JoinMode::OwnStore => data_dir::is_shared_store(&self.local.dir),
                 JoinMode::SharedStore(_) => true,

@@ -69,28 +69,29 @@ impl JoinedNode {
 
     async fn find_cluster(mut local: LocalNode, mode: JoinMode<'_>) -> anyhow::Result<Self> {
         local.marks.confirm_begun(local.store.node)?;
-        if !local.store.groups.is_empty() {
+        if !local.store.groups.needs_cluster() {
             resume_membership(&local, mode)?;
         }
 
         let neighbours = open_neighbours(&local.config)?;
         let address = AdvertisedAddress::new(&local.config, &local.listeners);
-        if !local.store.groups.is_empty() {
+        if !local.store.groups.needs_cluster() {
             copied_data::ensure_sole_process(&local, neighbours.as_ref(), &address.peer).await?;
         }
 
         let node = local.store.node;
         let expect = local.config.bootstrap.expect;
-        let bootstrap = match local.store.groups.is_empty() && local.former_membership.is_none() {
-            true => ClusterBootstrap::open(
-                &local.dir,
-                node,
-                expect,
-                &local.config.node_name,
-                &address.peer,
-            )?,
-            false => None,
-        };
+        let bootstrap =
+            match local.store.groups.needs_cluster() && local.former_membership.is_none() {
+                true => ClusterBootstrap::open(
+                    &local.dir,
+                    node,
+                    expect,
+                    &local.config.node_name,
+                    &address.peer,
+                )?,
+                false => None,
+            };
         let mut join = ClusterJoin {
             local: &local,
             mode,

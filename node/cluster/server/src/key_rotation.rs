@@ -19,7 +19,7 @@ pub async fn change_keys(joined: &JoinedNode, surveyor: &ClusterSurveyor) -> Res
     let outdated = survey
         .reports
         .iter()
-        .filter(|(_, report)| report.keys != current.version)
+        .filter(|(_, report)| report.keys_version != current.version)
         .map(|(node, _)| *node);
     let outdated: Vec<_> = outdated
         .chain(survey.unresponsive.iter().copied())

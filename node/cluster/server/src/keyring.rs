@@ -54,9 +54,9 @@ use self::first_keys::{check_all_encrypt, others_encrypt};
 use crate::address::MemberScope;
 
 /// The file of the join token, in the data directory.
-pub const TOKEN: &str = "join-token";
+pub const TOKEN_FILE: &str = "join-token";
 /// The trust domain, unless a Configuration names another one, as in Dapr.
-const TRUST_DOMAIN: &str = "public";
+const DEFAULT_TRUST_DOMAIN: &str = "public";
 /// The age at which a node replaces its certificate: a third of the time for which it is valid.
 const RENEW_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 /// How often the node reads the certificate files, and checks the wall clock.
@@ -95,7 +95,7 @@ struct HeldKeys {
     is_permissive: bool,
     /// The key with which nodes without mTLS sign gossip. A permissive node uses it until the
     /// cluster has keys.
-    open_gossip: Option<[u8; 32]>,
+    non_secret_gossip_key: Option<[u8; 32]>,
 }
 
 /// How the node starts, which says where its first keys can come from.
@@ -118,7 +118,7 @@ impl Keyring {
             std::env::var(name).ok()
         })?;
         let name = SpiffeId {
-            trust_domain: domain.unwrap_or_else(|| TRUST_DOMAIN.to_owned()),
+            trust_domain: domain.unwrap_or_else(|| DEFAULT_TRUST_DOMAIN.to_owned()),
             namespace: config.namespace.clone(),
             app_id: config.app_id.clone(),
         };
@@ -128,13 +128,13 @@ impl Keyring {
             issued_at: Timestamp::MIN,
             content: None,
             is_permissive: false,
-            open_gossip: None,
+            non_secret_gossip_key: None,
         };
 
         let inner = KeyringInner {
             name,
             config: config.mtls.clone(),
-            file: dir.join(TOKEN),
+            file: dir.join(TOKEN_FILE),
             held: Mutex::new(held),
             gossip: ClusterKeys::new([]),
             version: watch::Sender::new(0),
@@ -252,7 +252,7 @@ impl Keyring {
 
         let first = self.inner.held.lock().tokens.first().copied();
         let token = keys.and_then(|keys| keys.token).or(first);
-        let Some(token) = token.filter(|_| !self.has_files()) else {
+        let Some(token) = token.filter(|_| !self.uses_certificate_files()) else {
             return Ok(());
         };
 
@@ -262,10 +262,11 @@ impl Keyring {
     }
 
     /// Returns the keys that sign gossip in this cluster. `keys` are those that it has now.
-    pub fn gossip(&self, cluster: ClusterId, keys: Option<&ClusterSecrets>) -> ClusterKeys {
+    pub fn gossip_keys(&self, cluster: ClusterId, keys: Option<&ClusterSecrets>) -> ClusterKeys {
         let is_permissive = self.inner.held.lock().is_permissive;
         if is_permissive {
-            self.inner.held.lock().open_gossip = Some(ClusterKeys::open_key(cluster));
+            self.inner.held.lock().non_secret_gossip_key =
+                Some(ClusterKeys::non_secret_key(cluster));
             self.inner.gossip.replace(self.gossip_secrets(keys));
         }
         self.inner.gossip.clone()
@@ -278,7 +279,7 @@ impl Keyring {
             .inner
             .held
             .lock()
-            .open_gossip
+            .non_secret_gossip_key
             .filter(|_| keys.is_none());
         open.into_iter()
             .chain(
@@ -292,10 +293,10 @@ impl Keyring {
     /// Where other nodes of this machine find the token, as soon as the cluster has accepted it.
     pub fn token_file(&self) -> Option<PathBuf> {
         let has_token = self.inner.file.exists() || !self.inner.held.lock().tokens.is_empty();
-        (!self.has_files() && has_token).then(|| self.inner.file.clone())
+        (!self.uses_certificate_files() && has_token).then(|| self.inner.file.clone())
     }
 
-    fn has_files(&self) -> bool {
+    fn uses_certificate_files(&self) -> bool {
         self.inner.config.files.is_some()
     }
 
@@ -329,7 +330,7 @@ impl Keyring {
         let (ring, admitted) = self.ring(keys);
         self.inner.gossip.replace(self.gossip_secrets(keys));
 
-        let material = match self.has_files() || ring.is_empty() {
+        let material = match self.uses_certificate_files() || ring.is_empty() {
             true => None,
             false => {
                 if keys.is_some() {
@@ -379,7 +380,7 @@ impl Keyring {
                 || others_encrypt(&meta, &peers, scope).await;
 
             let result = match &keys {
-                Some(keys) if keys.token.is_some() || self.has_files() => {
+                Some(keys) if keys.token.is_some() || self.uses_certificate_files() => {
                     self.refresh_and_renew_links(&secured, keys, &peers).await
                 }
                 None if blocker.is_some() => {
@@ -503,7 +504,10 @@ impl Keyring {
             let age = now
                 .saturating_since(held.issued_at)
                 .max(held.issued_at.saturating_since(now));
-            (dropped_tokens, age >= RENEW_AFTER && !self.has_files())
+            (
+                dropped_tokens,
+                age >= RENEW_AFTER && !self.uses_certificate_files(),
+            )
         };
 
         let valid = keys.and_then(|keys| keys.token);
@@ -539,14 +543,14 @@ impl Keyring {
         let content = CertificateContent::read(files)?;
         let has_changed = self.inner.held.lock().content.as_ref() != Some(&content);
         let material = content.to_material(files)?;
-        let until = material.expires_at(now);
+        let expires_at = material.expires_at(now);
         if has_changed {
             secured.replace(material);
             self.inner.held.lock().content = Some(content);
             tracing::info!("the certificate of this node was read anew");
         }
 
-        let warning = match until.map(|until| until.saturating_since(now)) {
+        let warning = match expires_at.map(|expires_at| expires_at.saturating_since(now)) {
             None => {
                 Some("others do not accept the certificate: it has ended, or is not of --tls-ca")
             }
@@ -588,7 +592,7 @@ impl Keyring {
         let command = MetaCommand::SetKeys {
             version,
             current: token::generate(),
-            token: (!self.has_files()).then_some(token),
+            token: (!self.uses_certificate_files()).then_some(token),
         };
         match meta.propose(command).await? {
             MetaResponse::Done => Ok(()),

@@ -266,12 +266,12 @@ fn initial_entry(
         name: config.node_name.clone(),
         pid: std::process::id(),
         started: clock::wall(),
-        peer: Vec::new(),
+        peer_addresses: Vec::new(),
         cluster: None,
-        token: None,
+        join_token_file: None,
         uses_shared_store: false,
         ephemeral: config.data == DataDir::Ephemeral,
-        data: dir.to_owned(),
+        data_dir: dir.to_owned(),
         location: current_location(),
         running,
     }
@@ -298,9 +298,9 @@ fn new_links(config: &Config, node: NodeId, tasks: &Tasks) -> NodeLinks {
 /// Registers the node on this machine. A node with `--standalone` starts even if this fails.
 fn register(config: &Config, entry: &LocalEntry) -> anyhow::Result<Option<LocalRegistration>> {
     if !config.standalone {
-        let neighbours =
-            LocalNodes::open(&config.cluster).and_then(|neighbours| neighbours.register(entry));
-        return neighbours
+        let registration =
+            LocalNodes::open(&config.cluster).and_then(|registration| registration.register(entry));
+        return registration
             .map(Some)
             .context("look for other nodes on this machine (--standalone: never)");
     }

@@ -211,13 +211,17 @@ impl StartingMember {
 impl ClusterMember {
     /// Registers the node, and follows the placement table and the cluster's state until the node's
     /// tasks stop. Call it once.
-    pub fn start_tasks(&self, disk: DiskMonitor, list_others: ProblemLister) -> ClusterUpdates {
+    pub fn start_tasks(
+        &self,
+        disk: DiskMonitor,
+        list_other_problems: ProblemLister,
+    ) -> ClusterUpdates {
         let joined = &self.joined;
         let local = &joined.local;
         let tasks = joined.tasks();
 
         self.start_coordination_tasks();
-        self.start_monitoring_tasks(list_others);
+        self.start_monitoring_tasks(list_other_problems);
         self.start_security_tasks();
         tasks.spawn(
             TaskKind::Service,
@@ -278,7 +282,7 @@ impl ClusterMember {
     }
 
     /// Starts the tasks that track moves, health and problems, and that check the stored data.
-    fn start_monitoring_tasks(&self, list_others: ProblemLister) {
+    fn start_monitoring_tasks(&self, list_other_problems: ProblemLister) {
         let joined = &self.joined;
         let local = &joined.local;
         let tasks = joined.tasks();
@@ -307,7 +311,7 @@ impl ClusterMember {
         let problems = OwnProblemWatch {
             joined: joined.clone(),
             gossip: self.gossip.clone(),
-            list_others,
+            list_other_problems,
         };
         tasks.spawn(TaskKind::Service, "problems", problems.run());
         tasks.spawn(

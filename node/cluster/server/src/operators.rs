@@ -112,7 +112,7 @@ impl OperatorTokens {
         let written = async {
             while !storage
                 .iter()
-                .all(|entry| OperatorRole::Operator.file(&entry.data).exists())
+                .all(|entry| OperatorRole::Operator.token_file(&entry.data_dir).exists())
             {
                 tokio::time::sleep(TOKEN_FILE_POLL_INTERVAL).await;
             }
@@ -223,7 +223,7 @@ impl OperatorTokens {
 
         let on_disk = secret.filter(|_| self.node_role() == StoredRole::Storage);
         let written = OperatorRole::ALL.into_iter().try_for_each(|role| {
-            let file = role.file(&local.dir);
+            let file = role.token_file(&local.dir);
             let line = on_disk.map(|secret| derive_token(role, &secret) + "\n");
             let existing = std::fs::read_to_string(&file).ok();
             let written = match &line {

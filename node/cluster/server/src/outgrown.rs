@@ -41,14 +41,14 @@ pub async fn monitor(joined: Arc<JoinedNode>) {
             .filter(|(key, _)| joined.owners().epoch(map.partition_for(key)).is_some());
         joined.tasks().problems().set(
             kinds::PARTITION_OUTGROWN,
-            owned.map(|(key, bytes)| problem(key, *bytes)),
+            owned.map(|(key, bytes)| outgrown_problem(key, *bytes)),
         );
 
         tokio::time::sleep(elapsed * SCAN_COOLDOWN_FACTOR).await;
     }
 }
 
-fn problem(key: &ActorKey, bytes: u64) -> Problem {
+fn outgrown_problem(key: &ActorKey, bytes: u64) -> Problem {
     let (subject, advice) = match (
         StateBucket::from_storage_key(key),
         ShardKey::from_storage_key(key),
@@ -144,7 +144,7 @@ mod tests {
                 "several actors",
             ),
         ] {
-            let problem = problem(&place, 5 << 30);
+            let problem = outgrown_problem(&place, 5 << 30);
             assert!(
                 problem.subject == subject && problem.advice.contains(way_out),
                 "{problem}"

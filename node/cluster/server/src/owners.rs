@@ -33,7 +33,7 @@ pub trait LocalOwners: Send + Sync {
 
     /// Notifies the owner of a corrupt replica whether an intact replica can take the partition
     /// over.
-    fn set_intact_replica(&self, partition: PartitionId, has_sound_copy: bool);
+    fn set_intact_replica(&self, partition: PartitionId, has_intact_replica: bool);
 
     /// Fires no more reminders in the running epochs, because this node's clock is wrong.
     fn stop_firing(&self);

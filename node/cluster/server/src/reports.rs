@@ -127,7 +127,7 @@ impl LocalReporter {
         } else {
             SLOW_SYNC
         };
-        tokio::time::timeout(timeout, self.groups.try_sync(SLOW_SYNC))
+        tokio::time::timeout(timeout, self.groups.probe_sync(SLOW_SYNC))
             .await
             .map_or(timeout, |()| Duration::ZERO)
     }
@@ -190,7 +190,7 @@ pub fn local_report(groups: &Groups, owners: &dyn LocalOwners) -> StatusReport {
     StatusReport {
         version,
         groups,
-        keys,
+        keys_version: keys,
         waiting_reminders,
         alarms,
         problems,

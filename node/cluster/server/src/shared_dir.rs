@@ -140,7 +140,7 @@ impl SharedStoreDirectory {
         let data = self
             .other_clusters()
             .into_iter()
-            .map(|entry| entry.data)
+            .map(|entry| entry.data_dir)
             .filter(|data| data.is_absolute())
             .collect();
         if let Err(error) = unshared_data::record(&self.path, data) {
@@ -162,13 +162,17 @@ impl SharedStoreDirectory {
     /// serve it. The duration says for how long that is normal.
     pub(crate) fn unreachable_reason(&self) -> Option<(String, Duration)> {
         let lock_holder = data_dir::find_holder(&self.path)?;
-        let text = lock_holder.text;
+        let holder_description = lock_holder.text;
         let path = self.path.display();
         let served = self.holder.peers();
-        let place = current_location();
+        let local_location = current_location();
 
         if let Some(entry) = served.iter().find(|entry| {
-            entry.location != place && entry.peer.iter().all(|address| is_loopback(address))
+            entry.location != local_location
+                && entry
+                    .peer_addresses
+                    .iter()
+                    .all(|address| is_loopback(address))
         }) {
             let reason = format!(
                 "the shared store in {path} is served by {} in another container, or on another \
@@ -185,20 +189,22 @@ impl SharedStoreDirectory {
         Some(match visible_pid {
             Some(pid) if port_holder::is_stopped(pid) => {
                 let reason = format!(
-                    "{text} holds the shared store in {path} and is stopped: continue it (kill \
+                    "{holder_description} holds the shared store in {path} and is stopped: continue it (kill \
                      -CONT {pid}) or end it"
                 );
                 (reason, UNREACHABLE_GRACE_PERIOD)
             }
             _ if !served.is_empty() => return None,
             Some(_) => (
-                format!("{text} holds the shared store in {path} and does not serve it"),
+                format!(
+                    "{holder_description} holds the shared store in {path} and does not serve it"
+                ),
                 OPEN_CLOSE_GRACE_PERIOD,
             ),
             None => {
                 let reason = format!(
                     "the shared store in {path} is held by a process that this one cannot see \
-                     ({text}): in another container, or on another machine with the same home \
+                     ({holder_description}): in another container, or on another machine with the same home \
                      folder. End it, or give this node a --data-dir of its own"
                 );
                 (reason, UNREACHABLE_GRACE_PERIOD)
@@ -215,7 +221,10 @@ pub fn is_loopback(address: &str) -> bool {
 
 /// Whether other machines can reach the store while this process holds it.
 pub fn is_remotely_reachable(entry: &LocalEntry) -> bool {
-    entry.peer.iter().any(|address| !is_loopback(address))
+    entry
+        .peer_addresses
+        .iter()
+        .any(|address| !is_loopback(address))
 }
 
 /// Finds the process that should hold the store instead of `local`, because other machines can
@@ -247,12 +256,12 @@ mod tests {
             name: "shop".to_owned(),
             pid: 7,
             started: Timestamp(5),
-            peer: vec![address.to_owned()],
+            peer_addresses: vec![address.to_owned()],
             cluster: None,
-            token: None,
+            join_token_file: None,
             uses_shared_store: true,
             ephemeral: false,
-            data: PathBuf::new(),
+            data_dir: PathBuf::new(),
             location: current_location(),
             running: None,
         };

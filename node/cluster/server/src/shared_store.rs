@@ -133,16 +133,16 @@ impl SharedStore {
             pid: std::process::id(),
             started: clock::wall(),
             // Where the store's node would listen. It has no port yet.
-            peer: config
+            peer_addresses: config
                 .peer_listen
                 .iter()
                 .map(|ip| SocketAddr::new(*ip, 0).to_string())
                 .collect(),
             cluster: None,
-            token: None,
+            join_token_file: None,
             uses_shared_store: true,
             ephemeral: false,
-            data: path.to_owned(),
+            data_dir: path.to_owned(),
             location: current_location(),
             running: None,
         };

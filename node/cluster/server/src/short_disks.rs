@@ -8,7 +8,7 @@
 //! - Where most replicas have no space, the owner refuses to store more
 //!   ([`DiskMonitor::is_short_for`]).
 //! - On a full disk, the replicas accept no more data from other nodes, and get the rest later
-//!   (`Groups::set_full`). This applies only to groups that can store without this replica. In the
+//!   (`Groups::set_refused_data`). This applies only to groups that can store without this replica. In the
 //!   others, a replica catches up only as far as its disk has space
 //!   ([`DiskMonitor::space_for_backlog`]).
 //! - Where the topics are over their budget on the node of one replica, the owner refuses events
@@ -67,7 +67,7 @@ impl ShortDiskWatch {
     async fn publish_and_limit_writes(self) {
         let disk = &self.disk;
         let mut was_slow = false;
-        let mut exhausted_at: Option<Instant> = None;
+        let mut snapshots_refused_since: Option<Instant> = None;
 
         loop {
             // The warning lasts longer than a slow sync, so that a disk with some of them does not
@@ -89,7 +89,7 @@ impl ShortDiskWatch {
                 announcement.topics_over_budget =
                     disk.topic_pressure() > TopicPressure::WithinBudget;
                 announcement.topics_at_limit = disk.topic_pressure() == TopicPressure::AtLimit;
-                announcement.evicts_events = disk.evicts_events();
+                announcement.evicts_events = disk.should_evict_events();
                 announcement.disk_short = disk.is_short();
                 announcement.disk_slow = is_slow;
             });
@@ -106,16 +106,16 @@ impl ShortDiskWatch {
                 .map(|status| status.group);
 
             let now = clock::monotonic();
-            exhausted_at = match exhausted_at {
+            snapshots_refused_since = match snapshots_refused_since {
                 Some(at) => (now.saturating_since(at) < SNAPSHOT_BACKOFF).then_some(at),
                 None => (!self.joined.groups().has_snapshot_budget()).then_some(now),
             };
-            let snapshot_capacity = exhausted_at.map_or_else(
+            let snapshot_capacity = snapshots_refused_since.map_or_else(
                 || disk.space_for_snapshots(&self.joined.local.dir),
                 |_| Some(0),
             );
 
-            self.joined.groups().set_full(RefusedData {
+            self.joined.groups().set_refused_data(RefusedData {
                 entries: spared.collect(),
                 snapshot_budget: snapshot_capacity.map(Into::into),
                 backlog_budget: disk.space_for_backlog().map(Into::into),
@@ -173,7 +173,7 @@ impl ShortDiskWatch {
                 // the same slow one.
                 let _ = tokio::time::timeout(
                     Duration::ZERO,
-                    self.joined.groups().try_sync(Duration::MAX),
+                    self.joined.groups().probe_sync(Duration::MAX),
                 )
                 .await;
             }

@@ -27,7 +27,7 @@ pub struct StatusReport {
     /// One report for each replica of the node, ordered by group.
     pub groups: Vec<GroupReport>,
     /// The version of the cluster's keys that the node has. 0 if it has none.
-    pub keys: u64,
+    pub keys_version: u64,
     /// The number of due reminders that wait because the node has reached its limit of turns, by
     /// actor type.
     pub waiting_reminders: BTreeMap<String, u64>,
@@ -71,7 +71,7 @@ pub struct GroupReport {
     /// Whether the group is changing its voters.
     pub is_joint: bool,
     /// The log index from which a replica counts as nearly caught up. Only a leader reports it.
-    pub expected: Option<u64>,
+    pub expected_index: Option<u64>,
     /// Whether it refuses some votes: it has just started, or has lost entries.
     pub restricted: bool,
     /// The modulus of the partition, by the entries that it has applied. `None`: it knows of no
@@ -88,9 +88,9 @@ pub struct ReplicaReport {
     pub node: NodeId,
     /// Whether it is a voter, and not a learner. During a change of voters, this is its role before
     /// the change.
-    pub votes: bool,
+    pub is_voter: bool,
     /// Whether it votes after the current change of voters. Meaningless while there is no change.
-    pub incoming: bool,
+    pub is_incoming_voter: bool,
     /// How long ago the member last responded. Only a leader reports it.
     pub last_contact: Option<Duration>,
     /// The last entry that the member has acknowledged. Only a leader reports it.
@@ -118,7 +118,7 @@ impl GroupReport {
     /// Builds the report of a replica on this node. `epoch` is given if the node owns the
     /// partition.
     pub fn from_status(status: &GroupStatus, epoch: Option<Epoch>) -> Self {
-        let votes = |set: usize, replica: &ReplicaId| {
+        let is_in_voter_set = |set: usize, replica: &ReplicaId| {
             status
                 .voters
                 .get(set)
@@ -127,8 +127,8 @@ impl GroupReport {
         let member = |(replica, node): (&ReplicaId, &NodeId)| ReplicaReport {
             replica: *replica,
             node: *node,
-            votes: votes(0, replica),
-            incoming: votes(1, replica),
+            is_voter: is_in_voter_set(0, replica),
+            is_incoming_voter: is_in_voter_set(1, replica),
             last_contact: status.since_last_ack.get(replica).copied(),
             matched: status.matched.get(replica).copied().unwrap_or(0),
             transfer: status.transfers.get(replica).copied(),
@@ -146,7 +146,7 @@ impl GroupReport {
             quorum_ack: status.quorum_ack.filter(|_| status.is_leader()),
             members: status.members.iter().map(member).collect(),
             is_joint: status.voters.len() > 1,
-            expected: status.is_leader().then_some(status.expected_index),
+            expected_index: status.is_leader().then_some(status.expected_index),
             restricted: status.restricted,
             modulus: status.modulus,
         }
@@ -167,9 +167,9 @@ impl GroupReport {
                 .collect()
         };
 
-        let mut sets = vec![set(|member| member.votes)];
+        let mut sets = vec![set(|member| member.is_voter)];
         if self.is_joint {
-            sets.push(set(|member| member.incoming));
+            sets.push(set(|member| member.is_incoming_voter));
         }
         sets
     }
@@ -182,7 +182,7 @@ pub fn encode(report: &StatusReport) -> wire::Report {
     wire::Report {
         version: report.version.clone(),
         groups,
-        keys: report.keys,
+        keys: report.keys_version,
         neighbour: report.neighbour.map(|node| node.0),
         waiting_reminders,
         slowest_sync_us: micros(report.slowest_sync),
@@ -307,8 +307,8 @@ fn encode_group(report: &GroupReport) -> wire::GroupReport {
     let member = |member: &ReplicaReport| wire::GroupMember {
         replica: member.replica.0,
         node: member.node.0,
-        votes: member.votes,
-        incoming: member.incoming,
+        votes: member.is_voter,
+        incoming: member.is_incoming_voter,
         heard_us: member.last_contact.map(micros),
         matched: member.matched,
         transfer: member.transfer.map(encode_transfer),
@@ -335,7 +335,7 @@ fn encode_group(report: &GroupReport) -> wire::GroupReport {
         quorum_ack_us: report.quorum_ack.map(micros),
         members: report.members.iter().map(member).collect(),
         joint: report.is_joint,
-        expected: report.expected,
+        expected: report.expected_index,
         restricted: report.restricted,
         modulus: report.modulus,
     }
@@ -356,7 +356,7 @@ pub fn decode(message: wire::Report, catalog: ProblemCatalog) -> Result<StatusRe
     Ok(StatusReport {
         version: message.version,
         groups,
-        keys: message.keys,
+        keys_version: message.keys,
         neighbour: message.neighbour.map(NodeId),
         problems: message
             .problems
@@ -387,8 +387,8 @@ fn decode_group(message: wire::GroupReport) -> Result<GroupReport, MissingRole> 
     let member = |member: wire::GroupMember| ReplicaReport {
         replica: ReplicaId(member.replica),
         node: NodeId(member.node),
-        votes: member.votes,
-        incoming: member.incoming,
+        is_voter: member.votes,
+        is_incoming_voter: member.incoming,
         last_contact: member.heard_us.map(Duration::from_micros),
         matched: member.matched,
         transfer: member.transfer.map(decode_transfer),
@@ -408,7 +408,7 @@ fn decode_group(message: wire::GroupReport) -> Result<GroupReport, MissingRole> 
         quorum_ack: message.quorum_ack_us.map(Duration::from_micros),
         members: message.members.into_iter().map(member).collect(),
         is_joint: message.joint,
-        expected: message.expected,
+        expected_index: message.expected,
         restricted: message.restricted,
         modulus: message.modulus,
     })
@@ -425,8 +425,8 @@ mod tests {
         let member = |node, votes, incoming| ReplicaReport {
             replica: ReplicaId(node * 10),
             node: NodeId(node),
-            votes,
-            incoming,
+            is_voter: votes,
+            is_incoming_voter: incoming,
             last_contact: Some(Duration::from_micros(node)),
             matched: 7,
             transfer: Some(TransferProgress {
@@ -454,7 +454,7 @@ mod tests {
             quorum_ack: epoch.map(|_| Duration::from_micros(7)),
             members: vec![member(1, true, false), member(2, false, true)],
             is_joint,
-            expected: epoch.map(|_| 6),
+            expected_index: epoch.map(|_| 6),
             restricted: !is_joint,
         };
         let groups = vec![
@@ -469,7 +469,7 @@ mod tests {
         let report = StatusReport {
             version: "1".into(),
             groups,
-            keys: 3,
+            keys_version: 3,
             neighbour: Some(NodeId(9)),
             problems: vec![
                 Problem::new(kinds::DISK_FULL, "what", "advice")

@@ -97,7 +97,7 @@ pub async fn open_store(
     let node = peers.identity().node;
     let wall_clock = Arc::new(AtomicI64::new(clock::wall().as_micros()));
 
-    let space = disk_space::free_bytes(dir);
+    let space = disk_space::free_and_total_bytes(dir);
     let disk = space
         .map(|(_, size)| DiskPlan::new(size))
         .unwrap_or_default();

@@ -145,7 +145,7 @@ impl NodeClient for PeerLinks {
         to: NodeId,
         kind: Kind,
         body: Bytes,
-        limit: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'_, Result<Bytes, LinkError>> {
         Box::pin(async move {
             let lane = PeerLane::Calls;
@@ -155,9 +155,9 @@ impl NodeClient for PeerLinks {
                         from,
                         kind,
                         body,
-                        timeout: limit,
+                        timeout: timeout,
                     };
-                    match tokio::time::timeout(limit, handlers.handle_local(call, &self.tasks))
+                    match tokio::time::timeout(timeout, handlers.handle_local(call, &self.tasks))
                         .await
                     {
                         Ok(response) => response.map_err(PeerError::Refused),
@@ -166,13 +166,15 @@ impl NodeClient for PeerLinks {
                 }
                 // Not retried: when the node is back, another one may own the actor.
                 (None, Kind::ActorRequest) => {
-                    self.peers.try_call(to, lane, kind, body, limit).await
+                    self.peers.try_call(to, lane, kind, body, timeout).await
                 }
                 // Large pages would delay the calls of actors.
                 (None, Kind::BackupScan | Kind::BackupChanges) => {
-                    self.peers.call(to, PeerLane::Bulk, kind, body, limit).await
+                    self.peers
+                        .call(to, PeerLane::Bulk, kind, body, timeout)
+                        .await
                 }
-                (None, _) => self.peers.call(to, lane, kind, body, limit).await,
+                (None, _) => self.peers.call(to, lane, kind, body, timeout).await,
             };
             response.map_err(LinkError::from)
         })

@@ -11,7 +11,7 @@ use std::time::Duration;
 use callboard_config::Config;
 use callboard_handler::{RequestClass, RequestPool};
 use callboard_http::error::{ApiCode, ApiError};
-use callboard_http::server::{OpenCount, OpenCounter};
+use callboard_http::server::{OpenCounter, OpenGuard};
 use callboard_machine::meta::OperatorSecret;
 use callboard_resources::api::ApiProtocol;
 use callboard_resources::{LiveResources, ResourcePart};
@@ -60,7 +60,7 @@ impl RequestAdmission {
             work_waits,
         ] = counters.clone();
 
-        metrics.compute(move || {
+        metrics.register_computed(move || {
             let count = counters
                 .iter()
                 .map(|counter| counter.count())
@@ -103,7 +103,7 @@ impl RequestAdmission {
 
     /// Counts a request against its limit until the returned value is dropped. Returns `None` if
     /// the limit is reached.
-    pub(crate) fn admit(&self, class: &RequestClass) -> Option<OpenCount> {
+    pub(crate) fn admit(&self, class: &RequestClass) -> Option<OpenGuard> {
         self.counter(class.pool).try_acquire()
     }
 

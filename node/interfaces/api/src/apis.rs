@@ -11,7 +11,7 @@ use callboard_actors::jobs_api::JobApi;
 use callboard_bindings::OutputBindings;
 use callboard_bindings::api::BindingApi;
 use callboard_handler::path::{ApiVersion, RouteError};
-use callboard_handler::{DaprApi, DaprMethod, DaprRoute, Handling, MethodLookup, UnaryCall};
+use callboard_handler::{DaprApi, DaprMethod, DaprRoute, HandlerFuture, MethodLookup, UnaryCall};
 use callboard_http::body::Body;
 use callboard_http::grpc::frame;
 use callboard_invoke::ServiceInvoker;
@@ -113,7 +113,7 @@ macro_rules! dapr_apis {
                 &self,
                 route: BlockRoute,
                 request: Request<Body>,
-            ) -> Handling<'_> {
+            ) -> HandlerFuture<'_> {
                 match route {
                     $(BlockRoute::$variant(route) => self.$field.serve_http(route, request),)*
                 }
@@ -123,13 +123,13 @@ macro_rules! dapr_apis {
                 &'a self,
                 rpc: BlockMethod,
                 call: UnaryCall<'a>,
-            ) -> Handling<'a> {
+            ) -> HandlerFuture<'a> {
                 match rpc {
                     $(BlockMethod::$variant(rpc) => self.$field.serve_grpc(rpc, call),)*
                 }
             }
 
-            pub(crate) fn serve_stream(&self, rpc: BlockMethod, messages: Body) -> Handling<'_> {
+            pub(crate) fn serve_stream(&self, rpc: BlockMethod, messages: Body) -> HandlerFuture<'_> {
                 match rpc {
                     $(BlockMethod::$variant(rpc) => self.$field.serve_stream(rpc, messages),)*
                 }

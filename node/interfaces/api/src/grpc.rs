@@ -22,10 +22,10 @@ use bytes::Bytes;
 use callboard_base::clock;
 use callboard_handler::large_requests::begin_in_pool;
 use callboard_handler::span_tags::tag_headers;
-use callboard_handler::{Handling, UnaryCall, streams, unary};
+use callboard_handler::{HandlerFuture, UnaryCall, streams, unary};
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, text};
-use callboard_http::grpc::headers::{is_grpc, read_trace};
+use callboard_http::grpc::headers::{add_traceparent_from_binary, is_grpc};
 use callboard_http::grpc::{Code, GrpcStatus, frame, status};
 use callboard_http::server::{RequestHandler, ResponseFuture, ServedResponse};
 use callboard_http::trace_context;
@@ -93,7 +93,7 @@ impl RequestHandler for GrpcApi {
         Box::pin(self.serve_request(request))
     }
 
-    fn connected(&self, client: SocketAddr) -> Self {
+    fn for_client(&self, client: SocketAddr) -> Self {
         Self {
             client: Some(client),
             ..self.clone()
@@ -116,17 +116,16 @@ impl GrpcApi {
         let admission = &self.inner.admission;
         let called_method = self.inner.resolve_method(request.uri().path());
         let class = called_method.class();
-        let is_subscription =
-            matches!(called_method, CalledMethod::Dapr(rpc) if rpc.as_dyn().is_subscription());
-        if let CalledMethod::Dapr(ServedMethod::Block(rpc)) = called_method {
+        let is_subscription = matches!(called_method, CalledMethod::Dapr(record) if record.as_dyn().is_subscription());
+        if let CalledMethod::Dapr(ServedMethod::Block(record)) = called_method {
             self.inner
                 .apis
-                .on_arrival(rpc, self.client, request.extensions_mut());
+                .on_arrival(record, self.client, request.extensions_mut());
         }
 
         let slot = admission.admit(class);
         let log = admission.begin_log(request.headers(), |_| Some(request.uri().path().to_owned()));
-        let mut rpc = RpcRecord {
+        let mut record = RpcRecord {
             metrics: admission.metrics.clone(),
             class,
             uri: request.uri().clone(),
@@ -149,7 +148,7 @@ impl GrpcApi {
                 let request = Request::from_parts(head, body);
                 let response = self
                     .inner
-                    .handle_admitted(called_method, content_type, request, &mut rpc.span)
+                    .handle_admitted(called_method, content_type, request, &mut record.span)
                     .await;
                 request_bytes = until_response.bytes();
                 response
@@ -158,10 +157,10 @@ impl GrpcApi {
         };
 
         let response_bytes = response.body().length_in_memory();
-        rpc.status =
+        record.status =
             status::code_from_headers(response.headers()).or(response_bytes.map(|_| Code::Ok));
-        rpc.code = response.extensions().get::<ApiCode>().copied();
-        rpc.lengths = response_bytes
+        record.code = response.extensions().get::<ApiCode>().copied();
+        record.lengths = response_bytes
             .filter(|_| request_bytes > 0)
             .map(|response_bytes| [request_bytes, response_bytes]);
 
@@ -169,7 +168,7 @@ impl GrpcApi {
         // would delay that. There is another limit for the number of subscriptions.
         let slot = slot.filter(|_| !is_subscription);
         response.map(|body| ServedResponse {
-            body: body.observed(move |frame| rpc.observe_frame(frame)),
+            body: body.observed(move |frame| record.observe_frame(frame)),
             slot,
         })
     }
@@ -203,7 +202,7 @@ impl GrpcApiInner {
         span: &mut Span,
     ) -> Response<Body> {
         let headers = request.headers_mut();
-        let accepted = read_trace(headers)
+        let accepted = add_traceparent_from_binary(headers)
             .map_err(InvalidTraceHeaders::from)
             .and_then(|()| trace_context::accept(headers, rand::random, export::should_sample));
         let trace = match accepted {
@@ -336,7 +335,7 @@ impl GrpcApiInner {
         head: Parts,
         message: Bytes,
         span: &'a mut Span,
-    ) -> Handling<'a> {
+    ) -> HandlerFuture<'a> {
         match rpc {
             ServedMethod::Block(rpc) => {
                 let call = UnaryCall {
@@ -346,12 +345,17 @@ impl GrpcApiInner {
                 };
                 self.apis.serve_grpc(rpc, call)
             }
-            ServedMethod::Node(rpc) => Box::pin(self.dispatch_own(rpc, head.headers, message)),
+            ServedMethod::Node(rpc) => Box::pin(self.dispatch_node_rpc(rpc, head.headers, message)),
         }
     }
 
     /// Calls the handler of one of the node's own methods.
-    async fn dispatch_own(&self, rpc: NodeRpc, headers: HeaderMap, body: Bytes) -> Response<Body> {
+    async fn dispatch_node_rpc(
+        &self,
+        rpc: NodeRpc,
+        headers: HeaderMap,
+        body: Bytes,
+    ) -> Response<Body> {
         let node = &self.node;
         let limit = node.config.http.max_body;
 

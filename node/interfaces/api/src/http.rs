@@ -161,7 +161,7 @@ impl RequestHandler for HttpApi {
         Box::pin(response)
     }
 
-    fn connected(&self, client: SocketAddr) -> Self {
+    fn for_client(&self, client: SocketAddr) -> Self {
         Self {
             client: client.ip(),
             ..self.clone()

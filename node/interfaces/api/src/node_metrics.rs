@@ -11,7 +11,7 @@ use callboard_backup::continuous_backup::ContinuousBackup;
 use callboard_cluster::ClusterMember;
 use callboard_cluster::shared_store::SharedStore;
 use callboard_resources::ResourceMetadata;
-use callboard_telemetry::metrics::{Metrics, computed, computed_by};
+use callboard_telemetry::metrics::{Metrics, computed, computed_with_labels};
 use cluster::{health_metrics, replica_metrics};
 use network::{certificate_metrics, gossip_metrics, link_metrics};
 use prometheus::proto::MetricFamily;
@@ -28,7 +28,7 @@ pub fn register(metrics: &Metrics, node: &Arc<NodeContext>, apis: &Arc<DaprApis>
 
     let node = node.clone();
     let apis = apis.clone();
-    metrics.compute(move || {
+    metrics.register_computed(move || {
         let current = node.resources.current();
         let namespace = |name: &str| {
             let resiliency = current
@@ -49,7 +49,7 @@ pub fn register(metrics: &Metrics, node: &Arc<NodeContext>, apis: &Arc<DaprApis>
         let gossip = gossip_metrics(&node.cluster.gossip);
         let certificate = certificate_metrics(node.cluster.joined.local.peers.secured().as_ref());
         [
-            store_and_actors(&node, &apis),
+            store_and_actor_metrics(&node, &apis),
             node_gauges(&node),
             backup_metrics(&node),
             links,
@@ -65,7 +65,7 @@ pub fn register(metrics: &Metrics, node: &Arc<NodeContext>, apis: &Arc<DaprApis>
 
 /// Returns the metrics of the shared store and its actors while this process has it open, else of
 /// the node's own store.
-fn store_and_actors(node: &NodeContext, apis: &DaprApis) -> Vec<MetricFamily> {
+fn store_and_actor_metrics(node: &NodeContext, apis: &DaprApis) -> Vec<MetricFamily> {
     let store = node.shared.as_ref().and_then(SharedStore::node);
     let store_blocks = node.store_blocks.borrow().upgrade();
     let (member, blocks) = match store.as_ref().zip(store_blocks.as_deref()) {
@@ -172,7 +172,7 @@ fn resource_metrics(node: &NodeContext) -> Vec<MetricFamily> {
         .stores
         .iter()
         .chain(&resources.locks)
-        .chain(&resources.configurations);
+        .chain(&resources.configuration_stores);
     let mut components: BTreeMap<&str, usize> = BTreeMap::new();
     for kind in stores
         .map(|store| store.kind.as_str())
@@ -184,32 +184,40 @@ fn resource_metrics(node: &NodeContext) -> Vec<MetricFamily> {
         *components.entry(&binding.kind).or_default() += 1;
     }
 
-    let loaded = "Components that the node has read.";
-    let ready = "Components that apps can use.";
-    let broken = "Resources, of any kind, that the node cannot use at the moment.";
-    let faulty = resources.faulty.iter().map(|((component, name), count)| {
-        let labels = [
-            ("component", component.clone()),
-            ("reason", "init".to_owned()),
-            ("componentName", name.clone()),
-        ];
-        (labels, *count as f64)
-    });
-    let all = components.values().sum::<usize>() as f64;
+    let loaded_help = "Components that the node has read.";
+    let ready_help = "Components that apps can use.";
+    let broken_help = "Resources, of any kind, that the node cannot use at the moment.";
+    let faulty = resources
+        .fault_counts
+        .iter()
+        .map(|((component, name), count)| {
+            let labels = [
+                ("component", component.clone()),
+                ("reason", "init".to_owned()),
+                ("componentName", name.clone()),
+            ];
+            (labels, *count as f64)
+        });
+    let total = components.values().sum::<usize>() as f64;
     let by_type = components
         .iter()
         .map(|(kind, count)| ([("component", (*kind).to_owned())], *count as f64));
 
     vec![
-        computed(COUNTER, "dapr_runtime_component_loaded", loaded, all),
-        computed_by(COUNTER, "dapr_runtime_component_init_total", ready, by_type),
-        computed_by(
+        computed(COUNTER, "dapr_runtime_component_loaded", loaded_help, total),
+        computed_with_labels(
+            COUNTER,
+            "dapr_runtime_component_init_total",
+            ready_help,
+            by_type,
+        ),
+        computed_with_labels(
             COUNTER,
             "dapr_runtime_component_init_fail_total",
-            broken,
+            broken_help,
             faulty,
         ),
-        computed_by(
+        computed_with_labels(
             COUNTER,
             "dapr_resiliency_loaded",
             "Resiliency resources that the node has read.",

@@ -69,9 +69,9 @@ fn main() -> anyhow::Result<()> {
 
 fn measure(child: &mut Child, runtime: &tokio::runtime::Runtime) -> anyhow::Result<()> {
     let mut lines = BufReader::new(child.stdout.take().context("it says nothing")?).lines();
-    let mut address =
+    let mut read_address =
         || -> anyhow::Result<SocketAddr> { Ok(lines.next().context("it ended")??.parse()?) };
-    let (link, bare) = (address()?, address()?);
+    let (link, bare) = (read_address()?, read_address()?);
     let pids = [std::process::id(), child.id()];
 
     println!("{BODY_BYTES} bytes there and back, two processes, medians of {ROUNDS} rounds");
@@ -85,27 +85,27 @@ fn measure(child: &mut Child, runtime: &tokio::runtime::Runtime) -> anyhow::Resu
     println!("  frames per message");
 
     for concurrency in CONCURRENCY {
-        let mut links = Vec::new();
-        let mut bares = Vec::new();
-        let mut batching = 0.0;
+        let mut link_rounds = Vec::new();
+        let mut bare_rounds = Vec::new();
+        let mut frames_per_message = 0.0;
         for _ in 0..ROUNDS {
-            bares.push(runtime.block_on(over_bare_stream(bare, concurrency, pids))?);
-            let (rate, frames) = runtime.block_on(over_link(link, concurrency, pids))?;
-            links.push(rate);
-            batching = frames;
+            bare_rounds.push(runtime.block_on(measure_bare_stream(bare, concurrency, pids))?);
+            let (rate, frames) = runtime.block_on(measure_link(link, concurrency, pids))?;
+            link_rounds.push(rate);
+            frames_per_message = frames;
         }
 
-        let link = median(&links, |rate| rate.calls);
-        let bare = median(&bares, |rate| rate.calls);
+        let link = median(&link_rounds, |rate| rate.calls_per_second);
+        let bare = median(&bare_rounds, |rate| rate.calls_per_second);
         print!(
             "{concurrency:>9}  {link:>8.0}  {bare:>8.0}  {:>8.2}",
             link / bare
         );
 
-        let link = median(&links, |rate| rate.cost);
-        let bare = median(&bares, |rate| rate.cost);
+        let link = median(&link_rounds, |rate| rate.cpu_us_per_call);
+        let bare = median(&bare_rounds, |rate| rate.cpu_us_per_call);
         println!(
-            "  {link:>8.2}  {bare:>8.2}  {:>8.2}  {batching:>18.1}",
+            "  {link:>8.2}  {bare:>8.2}  {:>8.2}  {frames_per_message:>18.1}",
             bare / link
         );
     }
@@ -115,9 +115,9 @@ fn measure(child: &mut Child, runtime: &tokio::runtime::Runtime) -> anyhow::Resu
 /// The result of one round.
 struct Rate {
     /// The number of calls per second.
-    calls: f64,
+    calls_per_second: f64,
     /// Microseconds of CPU time per call, of both processes together.
-    cost: f64,
+    cpu_us_per_call: f64,
 }
 
 fn median(rates: &[Rate], figure: fn(&Rate) -> f64) -> f64 {
@@ -214,7 +214,7 @@ impl Peer for Echo {
 }
 
 /// Starts `concurrency` tasks that send calls until the measurement ends.
-async fn run<F>(
+async fn run_callers<F>(
     concurrency: usize,
     pids: [u32; 2],
     tasks: &Tasks,
@@ -249,11 +249,14 @@ where
     let cost = (cpu_time(pids) - cpu_before) / calls;
     let calls = calls / started_at.elapsed().as_secs_f64();
     stop.store(true, Ordering::Relaxed);
-    Rate { calls, cost }
+    Rate {
+        calls_per_second: calls,
+        cpu_us_per_call: cost,
+    }
 }
 
 /// Measures one round. Also returns the average number of frames per message.
-async fn over_link(
+async fn measure_link(
     address: SocketAddr,
     concurrency: usize,
     pids: [u32; 2],
@@ -265,7 +268,7 @@ async fn over_link(
 
     let body = Bytes::from(vec![7; BODY_BYTES]);
     let (client, request_body) = (peers.clone(), body.clone());
-    let rate = run(concurrency, pids, &tasks, move || {
+    let rate = run_callers(concurrency, pids, &tasks, move || {
         let (peers, body) = (client.clone(), request_body.clone());
         async move {
             let response = peers
@@ -293,7 +296,7 @@ async fn over_link(
 
 type Waiters = Arc<Mutex<HashMap<u64, oneshot::Sender<Bytes>>>>;
 
-async fn over_bare_stream(
+async fn measure_bare_stream(
     address: SocketAddr,
     concurrency: usize,
     pids: [u32; 2],
@@ -327,7 +330,7 @@ async fn over_bare_stream(
 
     let body = Bytes::from(vec![7; BODY_BYTES]);
     let next_call_id = Arc::new(AtomicU64::new(0));
-    let rate = run(concurrency, pids, &tasks, move || {
+    let rate = run_callers(concurrency, pids, &tasks, move || {
         let (request_tx, body, waiters) = (request_tx.clone(), body.clone(), waiters.clone());
         let call = next_call_id.fetch_add(1, Ordering::Relaxed);
         async move {

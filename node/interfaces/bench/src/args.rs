@@ -9,7 +9,7 @@ use clap::Parser;
 use crate::app::EchoProtocol;
 use crate::scenario::Scenario;
 
-const MORE: &str = "\
+const AFTER_HELP: &str = "\
 Without arguments, `callboard bench` prints a table of the main jobs of a node, like `callboard bench table`.
 `callboard bench registry` measures the service registry, `callboard bench ingress` the HTTP ingress,
 `callboard bench pubsub` publishes and deliveries, `callboard bench workflow` workflows, and
@@ -24,7 +24,7 @@ To measure another sidecar, start the echo app beside it (`callboard-bench echo 
 
 /// Measure a node, or any other Dapr endpoint.
 #[derive(Debug, Clone, Parser)]
-#[command(name = "callboard bench", version, after_help = MORE)]
+#[command(name = "callboard bench", version, after_help = AFTER_HELP)]
 pub struct BenchArgs {
     /// Start a node with the echo app, measure it and stop it
     #[arg(long = "self", conflicts_with_all = ["dapr_http", "app"])]

@@ -70,7 +70,7 @@ async fn fetch(metrics: SocketAddr) -> anyhow::Result<String> {
 /// Parses the applied index of each partition. Groups that have a name in place of a number are
 /// left out.
 fn parse_applied(text: &str) -> BTreeMap<u32, u64> {
-    let replica = |line: &str| {
+    let parse_line = |line: &str| {
         let (labels, value) = line.strip_prefix(APPLIED)?.rsplit_once('}')?;
         let partition = labels.split_once("partition=\"")?.1.split('"').next()?;
         Some((
@@ -78,7 +78,7 @@ fn parse_applied(text: &str) -> BTreeMap<u32, u64> {
             value.trim().parse::<f64>().ok()? as u64,
         ))
     };
-    text.lines().filter_map(replica).collect()
+    text.lines().filter_map(parse_line).collect()
 }
 
 fn parse(text: &str) -> Option<SummedCounters> {

@@ -18,17 +18,17 @@ use crate::{counters, reminders};
 ///
 /// There is nothing to measure, or it stopped during the measurement.
 pub fn run(args: BenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
-    let report = run_until_interrupted(&args, env, async |places| {
-        BenchDeployment::add_grpc(&args, env, places).await?;
-        BenchDeployment::add_cluster(&args, env, places).await?;
-        measure(&args, places).await
+    let report = run_until_interrupted(&args, env, async |deployments| {
+        BenchDeployment::add_grpc(&args, env, deployments).await?;
+        BenchDeployment::add_cluster(&args, env, deployments).await?;
+        measure(&args, deployments).await
     })?;
     print(report, &args.output, BenchReport::table)
 }
 
 /// Runs all scenarios against each deployment.
-async fn measure(args: &BenchArgs, places: &[BenchDeployment]) -> anyhow::Result<BenchReport> {
-    let first = places.first().context("there is nothing to measure")?;
+async fn measure(args: &BenchArgs, deployments: &[BenchDeployment]) -> anyhow::Result<BenchReport> {
+    let first = deployments.first().context("there is nothing to measure")?;
     let sync_us = first.directory.as_deref().and_then(sync_cost);
 
     let mut runs = Vec::new();
@@ -37,9 +37,15 @@ async fn measure(args: &BenchArgs, places: &[BenchDeployment]) -> anyhow::Result
     for connections in &args.connections {
         for scenario in &args.scenarios {
             let connections = usize::from(*connections);
-            for place in places {
-                let run =
-                    run_scenario(args, place, *scenario, connections, ArrivalModel::Closed).await?;
+            for deployment in deployments {
+                let run = run_scenario(
+                    args,
+                    deployment,
+                    *scenario,
+                    connections,
+                    ArrivalModel::Closed,
+                )
+                .await?;
                 runs.extend(run);
             }
         }
@@ -48,9 +54,9 @@ async fn measure(args: &BenchArgs, places: &[BenchDeployment]) -> anyhow::Result
     for rate in args.rates.iter().filter(|rate| **rate > 0.0) {
         for scenario in &args.open_scenarios {
             let connections = usize::from(args.open_connections);
-            for place in places {
+            for deployment in deployments {
                 let arrival = ArrivalModel::Open(*rate);
-                let run = run_scenario(args, place, *scenario, connections, arrival).await?;
+                let run = run_scenario(args, deployment, *scenario, connections, arrival).await?;
                 runs.extend(run);
             }
         }
@@ -83,17 +89,17 @@ async fn measure(args: &BenchArgs, places: &[BenchDeployment]) -> anyhow::Result
 /// Runs one scenario. Returns `None` if it cannot run against this deployment.
 async fn run_scenario(
     args: &BenchArgs,
-    place: &BenchDeployment,
+    deployment: &BenchDeployment,
     scenario: Scenario,
     connections: usize,
     arrival: ArrivalModel,
 ) -> anyhow::Result<Option<ScenarioRun>> {
-    let nodes = place.targets.len();
+    let nodes = deployment.targets.len();
     if scenario == Scenario::Direct && nodes > 1 {
         // Without the sidecars, a cluster is the same as a single node.
         return Ok(None);
     }
-    let Some(requests) = scenario::requests(scenario, &place.targets[0]) else {
+    let Some(requests) = scenario::requests(scenario, &deployment.targets[0]) else {
         // With `--self`, another deployment runs the scenario.
         if !args.own {
             eprintln!(
@@ -105,13 +111,13 @@ async fn run_scenario(
         return Ok(None);
     };
 
-    let servers = place
+    let servers = deployment
         .targets
         .iter()
         .filter_map(|target| scenario.address(target))
         .collect();
 
-    let before = read_counters(place, scenario).await;
+    let before = read_counters(deployment, scenario).await;
     let plan = LoadPlan {
         servers,
         requests,
@@ -122,7 +128,7 @@ async fn run_scenario(
         repeat: RepeatMode::Forever,
     };
     let outcome = load::run_on_threads(plan, args.threads).await?;
-    let after = read_counters(place, scenario).await;
+    let after = read_counters(deployment, scenario).await;
 
     let mut run = ScenarioRun {
         nodes,
@@ -163,18 +169,21 @@ fn add_counters(
     }
 }
 
-async fn read_counters(place: &BenchDeployment, scenario: Scenario) -> Option<CounterReadings> {
-    if place.metrics.is_empty() || !scenario.is_turn() {
+async fn read_counters(
+    deployment: &BenchDeployment,
+    scenario: Scenario,
+) -> Option<CounterReadings> {
+    if deployment.metrics.is_empty() || !scenario.is_turn() {
         return None;
     }
 
     let mut counters = counters::SummedCounters::default();
-    for metrics in &place.metrics {
+    for metrics in &deployment.metrics {
         counters = counters.plus(counters::read(*metrics).await.ok()??);
     }
 
     let mut transactions = Some(0);
-    for target in &place.targets {
+    for target in &deployment.targets {
         let app_stats = reminders::app_stats(target).await.ok();
         transactions = transactions
             .zip(app_stats)

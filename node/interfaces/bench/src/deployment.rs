@@ -479,7 +479,7 @@ fn sidecar_target(
         actor_type: args.actor_type.clone(),
         token: env.get("DAPR_API_TOKEN").map(str::to_owned),
         actors: usize::try_from(args.actors).unwrap_or(1),
-        body: usize::try_from(args.body).unwrap_or(0),
+        body_bytes: usize::try_from(args.body).unwrap_or(0),
         run_id: format!("{:x}", super::app::unix_now().as_micros()),
     }
 }

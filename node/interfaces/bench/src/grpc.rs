@@ -21,7 +21,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
-const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// Returns the message of every call, for any method.
 ///
@@ -35,7 +35,9 @@ pub async fn echo(
     let trailers = HeaderMap::from_iter([(STATUS, HeaderValue::from_static("0"))]);
     let mut response =
         Response::new(Full::new(message).with_trailers(std::future::ready(Some(Ok(trailers)))));
-    response.headers_mut().insert(CONTENT_TYPE, GRPC);
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     Ok(response)
 }
 
@@ -57,7 +59,7 @@ impl GrpcCall {
         message: &impl Message,
     ) -> Option<Self> {
         let mut headers = HeaderMap::new();
-        headers.insert(CONTENT_TYPE, GRPC);
+        headers.insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
         headers.insert(TE, HeaderValue::from_static("trailers"));
         for (name, value) in metadata {
             headers.insert(*name, HeaderValue::from_str(value).ok()?);

@@ -29,7 +29,7 @@ pub struct BenchConnection {
     buffer: Vec<u8>,
     /// Whether the connection is unusable, because the last response closes the connection, or was
     /// not read to its end.
-    closed: bool,
+    is_unusable: bool,
 }
 
 /// How the length of a response's body is given.
@@ -45,7 +45,7 @@ pub enum BodyLength {
 pub struct ResponseHead {
     pub status: u16,
     pub length: BodyLength,
-    close: bool,
+    closes_connection: bool,
     /// The size of the head in bytes.
     pub size: usize,
 }
@@ -57,13 +57,13 @@ impl BenchConnection {
         Ok(Self {
             stream,
             buffer: Vec::with_capacity(4 << 10),
-            closed: false,
+            is_unusable: false,
         })
     }
 
     /// Whether another request can be sent.
     pub fn is_usable(&self) -> bool {
-        !self.closed
+        !self.is_unusable
     }
 
     /// Sends `request`, reads the whole response and returns its status.
@@ -81,7 +81,7 @@ impl BenchConnection {
     async fn send(&mut self, request: &[u8], body: Option<&mut Vec<u8>>) -> io::Result<u16> {
         // If this future is dropped, the rest of the response must not be read as the response to
         // the next request.
-        self.closed = true;
+        self.is_unusable = true;
         self.stream.write_all(request).await?;
 
         let head = self.read_head().await?;
@@ -92,7 +92,7 @@ impl BenchConnection {
             BodyLength::UntilClose => self.read_until_close(body).await?,
         }
 
-        self.closed = head.close || head.length == BodyLength::UntilClose;
+        self.is_unusable = head.closes_connection || head.length == BodyLength::UntilClose;
         Ok(head.status)
     }
 
@@ -266,7 +266,7 @@ pub fn parse(head: &[u8]) -> Option<ResponseHead> {
     let mut parsed = ResponseHead {
         status,
         length: BodyLength::UntilClose,
-        close: rest.first() == Some(&b'0'),
+        closes_connection: rest.first() == Some(&b'0'),
         size: head.len(),
     };
     for line in lines {
@@ -284,7 +284,7 @@ pub fn parse(head: &[u8]) -> Option<ResponseHead> {
                 parsed.length = BodyLength::Chunked;
             }
         } else if name.eq_ignore_ascii_case(b"connection") && value.eq_ignore_ascii_case(b"close") {
-            parsed.close = true;
+            parsed.closes_connection = true;
         }
     }
 
@@ -366,7 +366,7 @@ mod tests {
 
     #[test]
     fn a_connection_that_will_close_is_not_used_again() {
-        let close = |head: &[u8]| parse(head).unwrap().close;
+        let close = |head: &[u8]| parse(head).unwrap().closes_connection;
         assert!(close(
             b"HTTP/1.1 200 OK\r\nConnection: close\r\ncontent-length: 0\r\n\r\n"
         ));

@@ -108,8 +108,8 @@ impl ProxyKind {
 ///
 /// The node or nginx does not start, or stopped during the measurement.
 pub fn run(args: &IngressBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
-    let files = tempfile::TempDir::new().context("make a folder for the proxies")?;
-    let (ingress, mut node_flags) = prepare(files.path())?;
+    let proxies_dir = tempfile::TempDir::new().context("make a folder for the proxies")?;
+    let (ingress, mut node_flags) = prepare(proxies_dir.path())?;
     node_flags.extend(args.node_flags.iter().cloned());
     let node_args = BenchArgs {
         // `--self`: start a node with the echo app.
@@ -119,25 +119,25 @@ pub fn run(args: &IngressBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     };
 
     let report = measurement::run_until_interrupted(&node_args, env, async |deployments| {
-        measure(args, &mut deployments[0], files.path(), ingress).await
+        measure(args, &mut deployments[0], proxies_dir.path(), ingress).await
     })?;
     measurement::print(report, &args.output, table)
 }
 
-/// Makes `files` a directory for proxies. Returns the address of the ingress, and the flags of a
+/// Makes `proxies_dir` a directory for proxies. Returns the address of the ingress, and the flags of a
 /// node that serves them.
 ///
 /// # Errors
 ///
 /// The directory cannot be written.
-pub fn prepare(files: &Path) -> anyhow::Result<(SocketAddr, Vec<String>)> {
+pub fn prepare(proxies_dir: &Path) -> anyhow::Result<(SocketAddr, Vec<String>)> {
     let port = free_port()?;
-    let file = files.join("environment.yaml");
+    let file = proxies_dir.join("environment.yaml");
 
     // Callouts of the same group start at the same time.
     let group =
         (0..5).map(|index| format!("{}/SC{index}: {{group: all}}", ProxyKind::FiveAtOnce.name()));
-    std::fs::create_dir_all(files)?;
+    std::fs::create_dir_all(proxies_dir)?;
     std::fs::write(
         &file,
         format!("callouts: {{{}}}", group.collect::<Vec<_>>().join(", ")),
@@ -145,7 +145,7 @@ pub fn prepare(files: &Path) -> anyhow::Result<(SocketAddr, Vec<String>)> {
 
     let flags = vec![
         format!("--ingress-port={port}"),
-        format!("--proxies-path={}", files.display()),
+        format!("--proxies-path={}", proxies_dir.display()),
         format!("--ingress-environment={}", file.display()),
     ];
     Ok((SocketAddr::from(([127, 0, 0, 1], port)), flags))
@@ -156,26 +156,26 @@ pub fn prepare(files: &Path) -> anyhow::Result<(SocketAddr, Vec<String>)> {
 /// # Errors
 ///
 /// The directory cannot be written.
-pub fn write_pass_through(files: &Path, backend: SocketAddr) -> anyhow::Result<String> {
+pub fn write_pass_through(proxies_dir: &Path, backend: SocketAddr) -> anyhow::Result<String> {
     let name = ProxyKind::PassThrough.name();
-    write_bundle(files, name, 0, backend)?;
+    write_bundle(proxies_dir, name, 0, backend)?;
     Ok(format!("/{name}{BACKEND_PATH}"))
 }
 
 async fn measure(
     args: &IngressBenchArgs,
     deployment: &mut BenchDeployment,
-    files: &Path,
+    proxies_dir: &Path,
     ingress: SocketAddr,
 ) -> anyhow::Result<BenchReport> {
     let backend = deployment.targets[0].app.context("the node has no app")?;
     for kind in &args.scenarios {
         if let Some(callouts) = kind.callouts() {
-            write_bundle(files, kind.name(), callouts, backend)?;
+            write_bundle(proxies_dir, kind.name(), callouts, backend)?;
         }
     }
     let nginx = match args.scenarios.contains(&ProxyKind::Nginx) {
-        true => NginxProxy::start(&args.nginx, files, backend, deployment).await?,
+        true => NginxProxy::start(&args.nginx, proxies_dir, backend, deployment).await?,
         false => None,
     };
 
@@ -237,7 +237,7 @@ fn derive_figures(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
             unit: "",
         });
 
-    let added = runs_for(ProxyKind::OneCallout)
+    let added_latency = runs_for(ProxyKind::OneCallout)
         .zip(runs_for(ProxyKind::Direct))
         .map(|(proxy, direct)| DerivedFigure {
             name: format!(
@@ -248,7 +248,7 @@ fn derive_figures(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
             unit: "ms",
         });
 
-    throughput.chain(added).collect()
+    throughput.chain(added_latency).collect()
 }
 
 /// Waits until a request gets the backend's response.
@@ -267,12 +267,12 @@ pub async fn wait_until_serving(address: SocketAddr, request: &Bytes) -> anyhow:
 
 /// Writes a proxy that calls the backend `callouts` times, and then forwards the request to it.
 fn write_bundle(
-    files: &Path,
+    proxies_dir: &Path,
     name: &str,
     callouts: usize,
     backend: SocketAddr,
 ) -> anyhow::Result<()> {
-    let root = files.join(name).join("apiproxy");
+    let root = proxies_dir.join(name).join("apiproxy");
     let write = |path: &str, text: String| {
         let path = root.join(path);
         std::fs::create_dir_all(path.parent().unwrap_or(&root))?;
@@ -320,11 +320,11 @@ impl NginxProxy {
     /// not exist.
     pub async fn start(
         program: &Path,
-        files: &Path,
+        proxies_dir: &Path,
         backend: SocketAddr,
         deployment: &mut BenchDeployment,
     ) -> anyhow::Result<Option<Self>> {
-        let directory = files.join("nginx");
+        let directory = proxies_dir.join("nginx");
         std::fs::create_dir_all(&directory)?;
 
         let port = free_port()?;

@@ -80,28 +80,28 @@ pub enum ArrivalModel {
 /// The results of a run.
 #[derive(Debug, Clone, Default)]
 pub struct LoadOutcome {
-    /// The latencies of responses with a 2xx status or 304, and of `unsent` requests.
+    /// The latencies of responses with a 2xx status or 304, and of `unanswered` requests.
     pub latencies: LatencyRecorder,
     /// The number of responses with other statuses.
     pub refused: BTreeMap<u16, u64>,
     /// Requests that failed without a response.
     pub broken: u64,
     /// Requests of the open loop that were due and had no response at the end.
-    pub unsent: u64,
+    pub unanswered: u64,
     /// The time from the end of the warm-up to the last response.
     pub elapsed: Duration,
 }
 
 impl LoadOutcome {
     pub fn errors(&self) -> u64 {
-        self.broken + self.unsent + self.refused.values().sum::<u64>()
+        self.broken + self.unanswered + self.refused.values().sum::<u64>()
     }
 
     /// Responses with a 2xx status or 304 per second.
     pub fn throughput(&self) -> f64 {
         let seconds = self.elapsed.as_secs_f64();
         if seconds > 0.0 {
-            self.latencies.len().saturating_sub(self.unsent) as f64 / seconds
+            self.latencies.len().saturating_sub(self.unanswered) as f64 / seconds
         } else {
             0.0
         }
@@ -121,7 +121,7 @@ pub async fn run_on_threads(plan: LoadPlan, threads: u8) -> anyhow::Result<LoadO
         let part = part.await.context("the load generator failed")??;
         total.latencies.merge(&part.latencies);
         total.broken += part.broken;
-        total.unsent += part.unsent;
+        total.unanswered += part.unanswered;
         total.elapsed = total.elapsed.max(part.elapsed);
         for (status, count) in part.refused {
             *total.refused.entry(status).or_default() += count;
@@ -201,11 +201,11 @@ impl MeasuredSpan {
     }
 }
 
-type SharedRecorder = Rc<RefCell<LoadOutcome>>;
+type SharedOutcome = Rc<RefCell<LoadOutcome>>;
 
 async fn run_closed_loop(plan: &LoadPlan) -> LoadOutcome {
     let span = MeasuredSpan::start_now(plan);
-    let outcome: SharedRecorder = Rc::default();
+    let outcome: SharedOutcome = Rc::default();
     let next_index = Rc::new(RefCell::new(0));
 
     let mut callers = JoinSet::new();
@@ -248,9 +248,9 @@ async fn run_open_loop(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
     let span = MeasuredSpan::start_now(plan);
     let due = move |number: u64| span.start + Duration::from_secs_f64(number as f64 / rate);
 
-    let outcome: SharedRecorder = Rc::default();
-    let next = Rc::new(RefCell::new(0_u64));
-    let released = Rc::new(Semaphore::new(0));
+    let outcome: SharedOutcome = Rc::default();
+    let next_request = Rc::new(RefCell::new(0_u64));
+    let due_permits = Rc::new(Semaphore::new(0));
     // When the open request of each connection was due. Requests without a response are counted at
     // the end.
     let waiting: Rc<RefCell<Vec<Option<Instant>>>> =
@@ -260,15 +260,15 @@ async fn run_open_loop(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
     for number in 0..plan.connections {
         let plan = plan.clone();
         let outcome = Rc::clone(&outcome);
-        let next = Rc::clone(&next);
-        let released = Rc::clone(&released);
+        let next_request = Rc::clone(&next_request);
+        let due_permits = Rc::clone(&due_permits);
         let waiting = Rc::clone(&waiting);
         callers.spawn_local(async move {
             let mut caller = LoadClient::new(&plan, number);
             // The semaphore is closed when no more requests are due.
-            while let Ok(permit) = released.acquire().await {
+            while let Ok(permit) = due_permits.acquire().await {
                 permit.forget();
-                let due = due(next.replace_with(|number| *number + 1));
+                let due = due(next_request.replace_with(|number| *number + 1));
                 waiting.borrow_mut()[number] = Some(due);
                 let response = caller.exchange(&plan).await;
                 waiting.borrow_mut()[number] = None;
@@ -285,7 +285,7 @@ async fn run_open_loop(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
         let now = Instant::now();
         let due_count = ((now - span.start).as_secs_f64() * rate) as u64 + 1;
         let due_count = due_count.min(total);
-        released.add_permits(usize::try_from(due_count - handed_out).unwrap_or(0));
+        due_permits.add_permits(usize::try_from(due_count - handed_out).unwrap_or(0));
         handed_out = due_count;
         timer
             .wait(due(handed_out).saturating_duration_since(now).max(TICK))
@@ -295,10 +295,10 @@ async fn run_open_loop(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
     let deadline = span.end + CATCH_UP_TIMEOUT;
     // Close the semaphore only after all permits are taken: `acquire` fails on a closed one even if
     // permits are left.
-    while *next.borrow() < total && Instant::now() < deadline {
+    while *next_request.borrow() < total && Instant::now() < deadline {
         timer.wait(Duration::from_millis(1)).await?;
     }
-    released.close();
+    due_permits.close();
     let give_up = tokio::time::Instant::from_std(deadline.max(Instant::now()));
     while let Ok(Some(_)) = tokio::time::timeout_at(give_up, callers.join_next()).await {}
     let elapsed = span.warm_up_end.elapsed();
@@ -307,19 +307,19 @@ async fn run_open_loop(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
     let mut outcome = outcome.take();
     // Count the requests without a response. Their real latency is at least the time they have
     // waited.
-    let never_sent = (*next.borrow()..total).map(due);
+    let never_sent = (*next_request.borrow()..total).map(due);
     let in_flight = waiting.take().into_iter().flatten();
     for due in never_sent
         .chain(in_flight)
         .filter(|due| *due >= span.warm_up_end)
     {
         outcome.latencies.record(due.elapsed());
-        outcome.unsent += 1;
+        outcome.unanswered += 1;
     }
     Ok(LoadOutcome { elapsed, ..outcome })
 }
 
-fn record_response(outcome: &SharedRecorder, response: &io::Result<u16>, latency: Duration) {
+fn record_response(outcome: &SharedOutcome, response: &io::Result<u16>, latency: Duration) {
     let mut outcome = outcome.borrow_mut();
     match response {
         Ok(200..300 | 304) => outcome.latencies.record(latency),

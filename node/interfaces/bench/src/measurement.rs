@@ -19,21 +19,21 @@ const DISK_MEASUREMENT_TIME: Duration = Duration::from_secs(1);
 /// The exit code after Ctrl-C or SIGTERM.
 pub const EXIT_INTERRUPTED: u8 = 130;
 
-/// Runs a measurement like [`with_places`], after adding the deployment that `args` describes.
+/// Runs a measurement like [`with_deployments`], after adding the deployment that `args` describes.
 pub fn run_until_interrupted(
     args: &BenchArgs,
     env: &ProcessEnv,
     measure: impl AsyncFnOnce(&mut Vec<BenchDeployment>) -> anyhow::Result<BenchReport>,
 ) -> anyhow::Result<Option<BenchReport>> {
-    with_places(async |places| {
-        BenchDeployment::add(args, env, places).await?;
-        measure(places).await
+    with_deployments(async |deployments| {
+        BenchDeployment::add(args, env, deployments).await?;
+        measure(deployments).await
     })
 }
 
 /// Runs a measurement, and stops the nodes that it has started. Returns `None` after Ctrl-C or
 /// SIGTERM, which may also come while the nodes start.
-pub fn with_places<T>(
+pub fn with_deployments<T>(
     measure: impl AsyncFnOnce(&mut Vec<BenchDeployment>) -> anyhow::Result<T>,
 ) -> anyhow::Result<Option<T>> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -43,13 +43,13 @@ pub fn with_places<T>(
 
     let report = runtime.block_on(async {
         let interrupted = interruption()?;
-        let mut places = Vec::new();
+        let mut deployments = Vec::new();
         let result = tokio::select! {
-            report = measure(&mut places) => report.map(Some),
+            report = measure(&mut deployments) => report.map(Some),
             () = interrupted => Ok(None),
         };
-        for place in places {
-            place.stop().await;
+        for deployment in deployments {
+            deployment.stop().await;
         }
         result
     });

@@ -38,7 +38,7 @@ pub struct NatsConnection {
     stream: BufReader<TcpStream>,
     inbox: String,
     /// Whether some responses to the last call are still unread.
-    is_broken: bool,
+    has_unread_responses: bool,
 }
 
 impl NatsConnection {
@@ -54,7 +54,7 @@ impl NatsConnection {
         Ok(Self {
             stream: BufReader::new(stream),
             inbox,
-            is_broken: false,
+            has_unread_responses: false,
         })
     }
 
@@ -64,7 +64,7 @@ impl NatsConnection {
 
     /// Whether another call can be sent.
     pub fn is_usable(&self) -> bool {
-        !self.is_broken
+        !self.has_unread_responses
     }
 
     /// Sends the requests and reads all responses. Returns 200, or 500 if a response is an error.
@@ -80,7 +80,7 @@ impl NatsConnection {
         frame.extend_from_slice(&call.payload);
         frame.extend_from_slice(b"\r\n");
 
-        self.is_broken = true;
+        self.has_unread_responses = true;
         self.stream.write_all(&frame.repeat(call.count)).await?;
 
         let mut status = 200;
@@ -92,7 +92,7 @@ impl NatsConnection {
             }
         }
 
-        self.is_broken = false;
+        self.has_unread_responses = false;
         Ok(status)
     }
 

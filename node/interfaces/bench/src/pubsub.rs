@@ -549,24 +549,22 @@ impl JetStream {
 fn derive_figures(runs: &[ScenarioRun], sync_us: Option<f64>) -> Vec<DerivedFigure> {
     let runs_for = |name: &'static str| runs.iter().filter(move |run| run.scenario == name);
     let mut figures = Vec::new();
-    for (first, second, factor) in [
+    for (scenario, baseline_scenario, batch_size_ratio) in [
         (PUBLISH, STATE_WRITE, 1.0),
         (PUBLISH_BULK, PUBLISH, BULK_SIZE as f64),
         (PUBLISH, NATS_PUBLISH, 1.0),
         (PUBLISH_BULK, NATS_PUBLISH_BULK, 1.0),
     ] {
-        figures.extend(
-            runs_for(first)
-                .zip(runs_for(second))
-                .map(|(run, baseline)| DerivedFigure {
-                    name: format!(
-                        "{first} / {second}, events per second, {} connections",
-                        run.connections
-                    ),
-                    value: factor * run.throughput / baseline.throughput,
-                    unit: "",
-                }),
-        );
+        figures.extend(runs_for(scenario).zip(runs_for(baseline_scenario)).map(
+            |(run, baseline)| DerivedFigure {
+                name: format!(
+                    "{scenario} / {baseline_scenario}, events per second, {} connections",
+                    run.connections
+                ),
+                value: batch_size_ratio * run.throughput / baseline.throughput,
+                unit: "",
+            },
+        ));
     }
 
     figures.extend(

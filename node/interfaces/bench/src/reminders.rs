@@ -42,12 +42,15 @@ pub async fn measure(
 
     let lead = LEAD_TIME + Duration::from_secs_f64(f64::from(count) / EXPECTED_RATE);
     let first_due = unix_now() + lead;
-    let due = |number: u32| first_due + window.mul_f64(f64::from(number) / f64::from(count));
+    let due_time = |number: u32| first_due + window.mul_f64(f64::from(number) / f64::from(count));
     let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     let requests: Vec<PreparedRequest> = (0..count)
         .map(|number| {
             target
-                .reminder(usize::try_from(number).unwrap_or(0), micros(due(number)))
+                .reminder(
+                    usize::try_from(number).unwrap_or(0),
+                    micros(due_time(number)),
+                )
                 .into()
         })
         .collect();
@@ -70,7 +73,7 @@ pub async fn measure(
     }
 
     let registered = outcome.latencies.len();
-    let firing = wait_for_firings(target, registered, first_due + window).await?;
+    let stats = wait_for_firings(target, registered, first_due + window).await?;
     Ok(ReminderRun {
         registered,
         registration: ScenarioRun::from_outcome(
@@ -79,7 +82,7 @@ pub async fn measure(
             ArrivalModel::Closed,
             &outcome,
         ),
-        firing: firing.reminders,
+        firing: stats.reminders,
         firing_seconds: unix_now().saturating_sub(first_due).as_secs_f64(),
     })
 }

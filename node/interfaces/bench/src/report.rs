@@ -159,22 +159,22 @@ fn find_closed_run<'a>(
 
 /// Computes the throughput ratios and the transactions per sync for each number of connections.
 fn compare_scenarios(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
-    let mut counts: Vec<_> = runs.iter().map(|run| run.connections).collect();
-    counts.sort_unstable();
-    counts.dedup();
+    let mut connection_counts: Vec<_> = runs.iter().map(|run| run.connections).collect();
+    connection_counts.sort_unstable();
+    connection_counts.dedup();
 
     let mut derived = Vec::new();
-    for connections in counts {
+    for connections in connection_counts {
         for (scenario, baseline) in COMPARED_SCENARIOS {
             let scenario = scenario.name();
             let baseline = baseline.name();
             if let Some(run) = find_closed_run(runs, scenario, connections)
-                && let Some(other) = find_closed_run(runs, baseline, connections)
+                && let Some(baseline_run) = find_closed_run(runs, baseline, connections)
             {
                 let name = format!("{scenario} / {baseline} throughput, {connections} connections");
                 derived.push(DerivedFigure {
                     name,
-                    value: run.throughput / other.throughput,
+                    value: run.throughput / baseline_run.throughput,
                     unit: "",
                 });
             }
@@ -385,14 +385,14 @@ pub fn machine() -> MachineInfo {
         Some(line.split_once(':')?.1.trim().to_owned())
     };
 
-    let memory = find_field(&read("/proc/meminfo"), "MemTotal")
+    let memory_kib = find_field(&read("/proc/meminfo"), "MemTotal")
         .and_then(|text| text.split(' ').next()?.parse::<u64>().ok());
     MachineInfo {
         cpu: find_field(&read("/proc/cpuinfo"), "model name")
             .unwrap_or_else(|| std::env::consts::ARCH.to_owned()),
         cores: std::thread::available_parallelism().map_or(1, usize::from),
         kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
-        memory: memory.unwrap_or(0) << 10,
+        memory: memory_kib.unwrap_or(0) << 10,
     }
 }
 

@@ -149,15 +149,15 @@ pub struct SidecarTarget {
     /// The number of actors that are called.
     pub actors: usize,
     /// The size of each request's body in bytes.
-    pub body: usize,
+    pub body_bytes: usize,
     /// Part of the actor ids, so that each run has new actors.
     pub run_id: String,
 }
 
 /// Builds the requests of `scenario`. Returns `None` if the target does not support it.
 pub fn requests(scenario: Scenario, target: &SidecarTarget) -> Option<Arc<[PreparedRequest]>> {
-    let to = scenario.address(target)?;
-    let post = |path: String| PreparedRequest::from(target.post(to, &path));
+    let address = scenario.address(target)?;
+    let post = |path: String| PreparedRequest::from(target.post(address, &path));
     let method = |method: &str, actors: usize| -> Arc<[PreparedRequest]> {
         (0..actors)
             .map(|n| post(target.actor_path(&n.to_string(), &format!("method/{method}"))))
@@ -174,9 +174,9 @@ pub fn requests(scenario: Scenario, target: &SidecarTarget) -> Option<Arc<[Prepa
         Scenario::HotNoop => Arc::from([post(target.actor_path("hot", "method/noop"))]),
         Scenario::HotReadWrite => Arc::from([post(target.actor_path("hot", "method/rw"))]),
         Scenario::GrpcNoop => (0..target.actors)
-            .map(|n| target.invoke_actor(to, n))
+            .map(|n| target.invoke_actor(address, n))
             .collect::<Option<_>>()?,
-        Scenario::GrpcProxy => Arc::from([target.proxied_call(to)?]),
+        Scenario::GrpcProxy => Arc::from([target.proxied_call(address)?]),
         Scenario::State => (0..target.actors)
             .map(|n| PreparedRequest::from(target.save(n)))
             .collect(),
@@ -191,19 +191,19 @@ impl SidecarTarget {
         )
     }
 
-    fn post(&self, to: SocketAddr, path: &str) -> Bytes {
-        self.post_body(to, path, "text/plain", &self.payload())
+    fn post(&self, address: SocketAddr, path: &str) -> Bytes {
+        self.post_body(address, path, "text/plain", &self.payload())
     }
 
     fn payload(&self) -> Vec<u8> {
-        vec![b'x'; self.body]
+        vec![b'x'; self.body_bytes]
     }
 
     fn save(&self, number: usize) -> Bytes {
         let body = format!(
             r#"[{{"key":"{}-{number}","value":"{}"}}]"#,
             self.run_id,
-            "x".repeat(self.body)
+            "x".repeat(self.body_bytes)
         );
         self.save_items(body.as_bytes())
     }
@@ -229,7 +229,7 @@ impl SidecarTarget {
         )
     }
 
-    fn invoke_actor(&self, to: SocketAddr, number: usize) -> Option<PreparedRequest> {
+    fn invoke_actor(&self, address: SocketAddr, number: usize) -> Option<PreparedRequest> {
         let message = InvokeActorRequest {
             actor_type: self.actor_type.clone(),
             actor_id: format!("{}-{number}", self.run_id),
@@ -237,12 +237,17 @@ impl SidecarTarget {
             data: self.payload().into(),
             ..InvokeActorRequest::default()
         };
-        self.grpc_call(to, "/dapr.proto.runtime.v1.Dapr/InvokeActor", &[], &message)
+        self.grpc_call(
+            address,
+            "/dapr.proto.runtime.v1.Dapr/InvokeActor",
+            &[],
+            &message,
+        )
     }
 
-    fn proxied_call(&self, to: SocketAddr) -> Option<PreparedRequest> {
+    fn proxied_call(&self, address: SocketAddr) -> Option<PreparedRequest> {
         self.grpc_call(
-            to,
+            address,
             ECHO_METHOD,
             &[("dapr-app-id", &self.app_id)],
             &self.payload(),
@@ -251,25 +256,25 @@ impl SidecarTarget {
 
     fn grpc_call(
         &self,
-        to: SocketAddr,
+        address: SocketAddr,
         path: &str,
         metadata: &[(&'static str, &str)],
         message: &impl Message,
     ) -> Option<PreparedRequest> {
         let token = self.token.as_deref().map(|token| ("dapr-api-token", token));
         let metadata: Vec<_> = metadata.iter().copied().chain(token).collect();
-        grpc::GrpcCall::new(to, path, &metadata, message).map(PreparedRequest::Grpc)
+        grpc::GrpcCall::new(address, path, &metadata, message).map(PreparedRequest::Grpc)
     }
 
-    fn post_body(&self, to: SocketAddr, path: &str, content_type: &str, body: &[u8]) -> Bytes {
+    fn post_body(&self, address: SocketAddr, path: &str, content_type: &str, body: &[u8]) -> Bytes {
         let mut headers = vec![("content-type", content_type)];
         headers.extend(
             self.token
                 .as_deref()
-                .filter(|_| to == self.dapr)
+                .filter(|_| address == self.dapr)
                 .map(|token| ("dapr-api-token", token)),
         );
-        http::request("POST", path, &to.to_string(), &headers, body)
+        http::request("POST", path, &address.to_string(), &headers, body)
     }
 
     /// Builds the request that registers reminder `number`. It fires once at `due`, in microseconds
@@ -305,7 +310,7 @@ mod tests {
             actor_type: "cat".into(),
             token: Some("t".into()),
             actors: 3,
-            body: 4,
+            body_bytes: 4,
             run_id: "r1".into(),
         }
     }

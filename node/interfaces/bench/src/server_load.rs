@@ -66,14 +66,14 @@ impl ServerRun<'_> {
 
 /// Sends `requests` in a closed loop, without a warm-up.
 pub async fn send(
-    to: SocketAddr,
+    address: SocketAddr,
     requests: Vec<PreparedRequest>,
     connections: usize,
     duration: Duration,
     repeat: RepeatMode,
 ) -> anyhow::Result<LoadOutcome> {
     let plan = LoadPlan {
-        servers: [to].into(),
+        servers: [address].into(),
         requests: requests.into(),
         connections,
         arrival: ArrivalModel::Closed,

@@ -32,11 +32,11 @@ pub enum WireConnection {
 
 impl WireConnection {
     /// Opens a connection for requests of the same protocol as `request`.
-    pub async fn open(to: SocketAddr, request: &PreparedRequest) -> io::Result<Self> {
+    pub async fn open(address: SocketAddr, request: &PreparedRequest) -> io::Result<Self> {
         Ok(match request {
-            PreparedRequest::Http(_) => Self::Http(http::BenchConnection::open(to).await?),
-            PreparedRequest::Grpc(_) => Self::Grpc(grpc::GrpcConnection::open(to).await?),
-            PreparedRequest::Nats(_) => Self::Nats(nats::NatsConnection::open(to).await?),
+            PreparedRequest::Http(_) => Self::Http(http::BenchConnection::open(address).await?),
+            PreparedRequest::Grpc(_) => Self::Grpc(grpc::GrpcConnection::open(address).await?),
+            PreparedRequest::Nats(_) => Self::Nats(nats::NatsConnection::open(address).await?),
         })
     }
 

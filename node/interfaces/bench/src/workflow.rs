@@ -86,7 +86,7 @@ pub struct WorkflowBenchArgs {
 /// The sidecar does not become ready, its app has other workflows, or an instance has a wrong
 /// output.
 pub fn run(args: &WorkflowBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
-    let report = measurement::with_places(async |deployments| {
+    let report = measurement::with_deployments(async |deployments| {
         let (grpc, metrics) = if let Some(grpc) = &args.dapr_grpc {
             let grpc = resolve(grpc).context("--dapr-grpc")?;
             let metrics = args.metrics.as_deref().map(resolve).transpose();

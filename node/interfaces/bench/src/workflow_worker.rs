@@ -51,7 +51,7 @@ impl Interceptor for SidecarToken {
 /// # Errors
 ///
 /// The token has invalid characters.
-pub fn connect(to: SocketAddr, token: Option<&str>) -> anyhow::Result<HubClient> {
+pub fn connect(address: SocketAddr, token: Option<&str>) -> anyhow::Result<HubClient> {
     let token = SidecarToken(
         token
             .map(str::parse)
@@ -59,7 +59,7 @@ pub fn connect(to: SocketAddr, token: Option<&str>) -> anyhow::Result<HubClient>
             .context("DAPR_API_TOKEN")?,
     );
     Ok(TaskHubSidecarServiceClient::with_interceptor(
-        Endpoint::try_from(format!("http://{to}"))?.connect_lazy(),
+        Endpoint::try_from(format!("http://{address}"))?.connect_lazy(),
         token,
     ))
 }

@@ -52,16 +52,16 @@ pub async fn run(
 
     let mut line = ProgressLine::new();
     let show_progress = |progress: &DriverProgress| {
-        let base = progress.base.unwrap_or_default();
+        let full_copy = progress.base.unwrap_or_default();
         let wait_reason = progress
-            .trouble
+            .failure
             .as_ref()
             .map(|reason| format!(", waits: {}", printable(reason)))
             .unwrap_or_default();
         line.show(
             "Backing up",
-            base.fraction,
-            &format!("{} rows{wait_reason}", base.rows),
+            full_copy.fraction,
+            &format!("{} rows{wait_reason}", full_copy.rows),
         );
     };
 
@@ -114,7 +114,7 @@ async fn clients(context: &ClientContext<'_>) -> anyhow::Result<Vec<OperatorClie
     let probes = others
         .take(MAX_FALLBACK_NODES)
         .map(async |other: ApiEndpoint| {
-            let other = OperatorClient::new(other, context.token());
+            let other = OperatorClient::new(other, context.operator_token());
             let other_status =
                 tokio::time::timeout(FALLBACK_PROBE_TIMEOUT, other.request(GetStatus {}))
                     .await

@@ -27,7 +27,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct ApiSource {
     nodes: Vec<OperatorClient>,
     /// The number of failovers so far, which selects the current node.
-    failures: AtomicUsize,
+    failovers: AtomicUsize,
     /// The cluster of the first cut. A node of another cluster may get the port of a node that has
     /// stopped.
     cluster: OnceLock<String>,
@@ -38,7 +38,7 @@ impl ApiSource {
     pub fn new(nodes: Vec<OperatorClient>) -> Self {
         Self {
             nodes,
-            failures: AtomicUsize::new(0),
+            failovers: AtomicUsize::new(0),
             cluster: OnceLock::new(),
         }
     }
@@ -48,8 +48,8 @@ impl ApiSource {
         R: AdminRequest<Response = RawJson>,
         A: DeserializeOwned,
     {
-        let failures = self.failures.load(Ordering::Relaxed);
-        let node = self.nodes.get(failures % self.nodes.len().max(1));
+        let failovers = self.failovers.load(Ordering::Relaxed);
+        let node = self.nodes.get(failovers % self.nodes.len().max(1));
         let node = node.ok_or_else(|| SourceError::Refused("no node is named".to_owned()))?;
 
         let response = match tokio::time::timeout(RESPONSE_TIMEOUT, node.send(request, body)).await
@@ -62,7 +62,7 @@ impl ApiSource {
         };
         if matches!(response, Err(SourceError::Unavailable(_))) {
             // Concurrent requests that fail together cause only one failover.
-            self.failures.fetch_max(failures + 1, Ordering::Relaxed);
+            self.failovers.fetch_max(failovers + 1, Ordering::Relaxed);
         }
 
         response

@@ -51,9 +51,9 @@ impl BackupPlaceArgs {
             .clone()
             .or_else(|| env.get("CALLBOARD_BACKUP_KEY_FILE").map(PathBuf::from));
         // An empty variable indicates a bug in a script, and must not turn the encryption off.
-        let blank = || env.is_blank(KEY_VARIABLE).then(String::new);
+        let empty_key_if_blank = || env.is_blank(KEY_VARIABLE).then(String::new);
         let key = BackupKey::load(file.as_deref(), |name| {
-            env.get(name).map(str::to_owned).or_else(blank)
+            env.get(name).map(str::to_owned).or_else(empty_key_if_blank)
         })?;
 
         Ok(BackupStore::open(&BackupUrl::parse(&self.url)?, key)?)
@@ -88,7 +88,7 @@ pub async fn run(env: &ProcessEnv, args: BackupsArgs, out: &mut impl Write) -> a
 
 /// Reads the whole backup, and fails if an object is missing or corrupt.
 async fn verify(store: &BackupStore, out: &mut impl Write) -> anyhow::Result<u8> {
-    let point = store.choose(BackupChoice::default()).await?;
+    let restore_point = store.choose(BackupChoice::default()).await?;
     let BackupSummary {
         id,
         origin,
@@ -98,16 +98,16 @@ async fn verify(store: &BackupStore, out: &mut impl Write) -> anyhow::Result<u8>
         changes,
         bytes,
         ..
-    } = &point.summary;
+    } = &restore_point.summary;
 
     let mut line = ProgressLine::new();
     let progress =
         |done: u64| line.show("Reading", done as f64 / (*bytes).max(1) as f64, &size(done));
-    let report = store.verify(&point, progress).await;
+    let report = store.verify(&restore_point, progress).await;
     line.end();
     let report = report?;
 
-    for note in point.notes.iter().chain(&report.notes) {
+    for note in restore_point.notes.iter().chain(&report.notes) {
         writeln!(out, "{note}")?;
     }
     fail_if_any(report.problems, &format!("backup {id} is damaged"))?;

@@ -72,7 +72,7 @@ pub async fn run(
         })
         .await?;
     if form == OutputForm::Json {
-        return table::json(&calls, out);
+        return table::print_json(&calls, out);
     }
 
     let nodes = context.request(ListNodes::default()).await?;
@@ -102,7 +102,7 @@ async fn list_activations(
     let range = RowRange::first(request.limit.0);
     let pages = fetch_pages(context, request, &range).await?;
     if form == OutputForm::Json {
-        return table::json(&pages.rows, out);
+        return table::print_json(&pages.rows, out);
     }
 
     let nodes = context.request(ListNodes::default()).await?;
@@ -119,12 +119,13 @@ async fn list_activations(
         ]
     });
 
-    table::show(
+    table::print_or_none(
         out,
         &["ACTOR", "HOST", "RUNS", "LAST TURN", "WAITING"],
         rows,
     )?;
-    if let Some(line) = unresponsive_line(&pages.first.unwrap_or_default().silent, &nodes) {
+    if let Some(line) = unresponsive_line(&pages.first_response.unwrap_or_default().silent, &nodes)
+    {
         writeln!(out, "{line}")?;
     }
     Ok(0)

@@ -6,7 +6,7 @@ use anyhow::Context;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use callboard_os::discovery::{UNIX_SOCKET, api_authority};
+use callboard_os::discovery::{UNIX_SOCKET_PREFIX, api_authority};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
@@ -62,7 +62,7 @@ impl ApiEndpoint {
             return format!("https://{}", self.authority);
         }
 
-        let scheme = if self.authority.starts_with(UNIX_SOCKET) {
+        let scheme = if self.authority.starts_with(UNIX_SOCKET_PREFIX) {
             ""
         } else {
             "http://"
@@ -77,7 +77,7 @@ impl ApiEndpoint {
     /// The node cannot be reached, TLS fails, or `CALLBOARD_CA_FILE` forbids clear text to it.
     pub async fn connect(&self) -> anyhow::Result<ApiConnection> {
         if !self.is_tls
-            && let Some(path) = self.authority.strip_prefix(UNIX_SOCKET)
+            && let Some(path) = self.authority.strip_prefix(UNIX_SOCKET_PREFIX)
         {
             let stream = self.connect_with_timeout(UnixStream::connect(path)).await?;
             return ApiConnection::handshake("localhost", stream).await;
@@ -206,7 +206,7 @@ impl ApiRequest {
 
     /// Adds the `dapr-api-token` header if there is a token.
     #[must_use]
-    pub fn api_token(mut self, token: Option<&str>) -> Self {
+    pub fn with_api_token(mut self, token: Option<&str>) -> Self {
         self.headers
             .extend(token.map(|token| ("dapr-api-token".to_owned(), token.to_owned())));
         self
@@ -215,7 +215,7 @@ impl ApiRequest {
     /// Adds Basic authorization with the operator token, if any, and the user's name for the node's
     /// log.
     #[must_use]
-    pub fn token(mut self, token: Option<&str>) -> Self {
+    pub fn with_operator_token(mut self, token: Option<&str>) -> Self {
         let user = std::env::var("USER")
             .unwrap_or_else(|_| format!("uid-{}", rustix::process::getuid().as_raw()));
         let credentials = BASE64_STANDARD.encode(format!("{user}:{}", token.unwrap_or_default()));

@@ -143,7 +143,7 @@ pub async fn actors(
     };
     let actors = fetch_pages(context, request, &range).await?.rows;
     if form == OutputForm::Json {
-        return table::json(&actors, out);
+        return table::print_json(&actors, out);
     }
 
     if actors.is_empty()
@@ -181,7 +181,7 @@ pub fn show_actors(actors: Vec<StoredActorLine>, out: &mut impl Write) -> io::Re
             row.reminders.to_string(),
         ]
     });
-    table::show(out, &["NAMESPACE", "TYPE", "ID", "KEYS", "REMINDERS"], rows)
+    table::print_or_none(out, &["NAMESPACE", "TYPE", "ID", "KEYS", "REMINDERS"], rows)
 }
 
 /// Fetches the actor types that apps host now, and those of the first actors with state or
@@ -230,7 +230,7 @@ pub async fn reminders(
     let pages = fetch_pages(&context.with_node(node), request, &range).await?;
     let listing = RemindersAnswer {
         reminders: pages.rows,
-        ..pages.first.unwrap_or_default()
+        ..pages.first_response.unwrap_or_default()
     };
 
     if form == OutputForm::Json {
@@ -239,7 +239,7 @@ pub async fn reminders(
             "givenUp": listing.given_up,
             "moreGivenUp": listing.more_given_up,
         });
-        return table::json(&listing, out);
+        return table::print_json(&listing, out);
     }
     show_reminders(listing, out)?;
     Ok(0)
@@ -265,7 +265,7 @@ pub fn show_reminders(listing: RemindersAnswer, out: &mut impl Write) -> io::Res
             row.dropped.to_string(),
         ]
     });
-    table::show(
+    table::print_or_none(
         out,
         &[
             "NAMESPACE",
@@ -295,7 +295,7 @@ pub fn show_reminders(listing: RemindersAnswer, out: &mut impl Write) -> io::Res
                 row.reason,
             ]
         });
-        table::show(
+        table::print_or_none(
             out,
             &[
                 "NAMESPACE",
@@ -462,7 +462,7 @@ pub struct PageProgress {
     /// The cursor of the last line.
     cursor: Option<String>,
     /// Whether the node ended the page before it was full, and sent the cursor for the next one.
-    more: bool,
+    ended_early: bool,
 }
 
 impl PageProgress {
@@ -478,17 +478,17 @@ impl PageProgress {
                 line.ends_with(b"\n"),
                 "the export broke off inside a line; what was printed is incomplete"
             );
-            let tail: ListingTail =
+            let fields: ListingLine =
                 serde_json::from_slice(line).context("a line of the export is not a row")?;
 
-            self.more = tail.key.is_none() && tail.more;
-            self.cursor = tail.cursor;
-            self.has_workflows |= tail.actor_type.as_deref().is_some_and(is_workflow_type);
+            self.ended_early = fields.key.is_none() && fields.more;
+            self.cursor = fields.cursor;
+            self.has_workflows |= fields.actor_type.as_deref().is_some_and(is_workflow_type);
 
             // Import marks describe this cluster and are not app data.
-            if tail.store.as_deref() == Some(import_mark::STORE) {
+            if fields.store.as_deref() == Some(import_mark::STORE) {
                 self.skipped += 1;
-            } else if !self.more {
+            } else if !self.ended_early {
                 out.write_all(line)?;
                 self.rows += 1;
             }
@@ -498,7 +498,7 @@ impl PageProgress {
 
     /// Returns the cursor of the next page, or `None` after the last page.
     pub fn next_cursor(self, limit: usize, after: Option<&str>) -> Option<String> {
-        let continues = self.more || self.rows + self.skipped >= limit;
+        let continues = self.ended_early || self.rows + self.skipped >= limit;
         self.cursor
             .filter(|next| continues && Some(next.as_str()) != after)
     }
@@ -507,7 +507,7 @@ impl PageProgress {
 /// The fields of a line that control the listing. A line is a value, a reminder, or the early end
 /// of a page.
 #[derive(serde::Deserialize)]
-pub struct ListingTail {
+pub struct ListingLine {
     pub key: Option<String>,
     pub namespace: Option<String>,
     pub store: Option<String>,

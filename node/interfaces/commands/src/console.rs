@@ -10,7 +10,7 @@ use anyhow::Context;
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::ConsoleEntry;
 use callboard_admin::requests::GetConsole;
-use callboard_os::discovery::UNIX_SOCKET;
+use callboard_os::discovery::UNIX_SOCKET_PREFIX;
 use clap::Args;
 
 use crate::context::{ClientContext, NodeSelector};
@@ -53,7 +53,7 @@ fn console_link(entry: &ConsoleEntry, url: &str) -> anyhow::Result<(String, Vec<
     let (scheme, authority) = url.split_once("://").unwrap_or(("http", url));
     let host_and_port = authority
         .rsplit_once(':')
-        .filter(|_| !authority.starts_with(UNIX_SOCKET));
+        .filter(|_| !authority.starts_with(UNIX_SOCKET_PREFIX));
     let mut host = host_and_port.map_or(LOOPBACK, |(host, _)| host);
     let is_local = host == "localhost"
         || host

@@ -132,7 +132,7 @@ impl<'a> ClientContext<'a> {
 
     /// Returns the token for the cluster API: from the environment, or from a storage node of this
     /// machine.
-    pub fn token(&self) -> Option<&str> {
+    pub fn operator_token(&self) -> Option<&str> {
         if let Some(token) = self.env.get("CALLBOARD_OPERATOR_TOKEN") {
             return Some(token);
         }
@@ -150,7 +150,7 @@ impl<'a> ClientContext<'a> {
 
     /// Chooses the node once, for requests that must all reach the same one.
     pub fn client(&self) -> anyhow::Result<OperatorClient> {
-        Ok(OperatorClient::new(self.endpoint()?, self.token()))
+        Ok(OperatorClient::new(self.endpoint()?, self.operator_token()))
     }
 
     /// Chooses a node that can reach `app_id`: the app's own node, or another.
@@ -269,7 +269,7 @@ struct ChosenNode {
 fn choose_node(
     selector: &NodeSelector,
     scope: CommandScope,
-    port: Option<&str>,
+    port_from_env: Option<&str>,
     running: &[RunningNode],
 ) -> anyhow::Result<ChosenNode> {
     let explicit_choice = |endpoint| ChosenNode {
@@ -304,9 +304,9 @@ fn choose_node(
         };
     }
 
-    match (running, port) {
-        (_, Some(port)) => {
-            let endpoint = ApiEndpoint::parse(port).context("DAPR_HTTP_PORT")?;
+    match (running, port_from_env) {
+        (_, Some(port_from_env)) => {
+            let endpoint = ApiEndpoint::parse(port_from_env).context("DAPR_HTTP_PORT")?;
             Ok(ChosenNode {
                 endpoint,
                 reason: Some("set by DAPR_HTTP_PORT".to_owned()),

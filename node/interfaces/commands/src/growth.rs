@@ -77,11 +77,11 @@ pub async fn partitions(
     let context = &context.with_node(report.node);
     let mut status = send_with_retries(context, &GetStatus {}).await?;
     // A repeat of an interrupted command waits for the same number.
-    let next = status
+    let default_count = status
         .partitions
         .splitting_to
         .unwrap_or(2 * status.partitions.total);
-    let count = to.map_or_else(|| u32::try_from(next), Ok)?;
+    let count = to.map_or_else(|| u32::try_from(default_count), Ok)?;
     send_with_retries(context, &SplitPartitions { count }).await?;
 
     let mut last_printed = String::new();
@@ -102,11 +102,11 @@ pub async fn partitions(
         status = send_with_retries(context, &GetStatus {}).await?;
     }
 
-    let tally = status.partitions;
+    let partitions = status.partitions;
     if report.form == OutputForm::Json {
-        return table::json(&tally, out);
+        return table::print_json(&partitions, out);
     }
-    print_result(context, &format!("Partitions: {}.", tally.total), out).await
+    print_result(context, &format!("Partitions: {}.", partitions.total), out).await
 }
 
 pub async fn remove(
@@ -138,7 +138,7 @@ pub async fn remove(
     }
 
     if args.report.form == OutputForm::Json {
-        return table::json(&serde_json::json!({ "removed": id }), out);
+        return table::print_json(&serde_json::json!({ "removed": id }), out);
     }
     print_result(
         context,
@@ -195,7 +195,7 @@ pub async fn replicas(
     };
 
     if args.report.form == OutputForm::Json {
-        return table::json(&replication, out);
+        return table::print_json(&replication, out);
     }
     print_result(context, &describe(&replication), out).await
 }

@@ -117,7 +117,7 @@ pub async fn run(
         .as_deref()
         .context("the node has no cluster yet: try again soon")?;
 
-    let sources = take_sources(&args.directories)?;
+    let sources = lock_sources(&args.directories)?;
     if !args.overwrite && sources.values().all(|source| source.is_imported(cluster)) {
         writeln!(
             out,
@@ -131,7 +131,9 @@ pub async fn run(
         .values()
         .next()
         .and_then(|source| open_progress(source, now));
-    let started_at = progress.as_ref().map_or(now, |progress| progress.began);
+    let started_at = progress
+        .as_ref()
+        .map_or(now, |progress| progress.started_at);
     let client = ImportClient::new(node);
     let totals = LoadTotals::default();
     let mut target = ImportTarget {
@@ -163,7 +165,7 @@ pub async fn run(
 }
 
 /// Takes each directory as a source, only once even if several paths lead to it.
-fn take_sources(directories: &[PathBuf]) -> anyhow::Result<BTreeMap<PathBuf, ImportSource>> {
+fn lock_sources(directories: &[PathBuf]) -> anyhow::Result<BTreeMap<PathBuf, ImportSource>> {
     let mut sources: BTreeMap<PathBuf, ImportSource> = BTreeMap::new();
     for directory in directories {
         let path = directory
@@ -279,7 +281,7 @@ fn print_note(text: impl Display) {
 struct LatestReplicas {
     replicas: BTreeMap<(ClusterId, PartitionId), SourceReplica>,
     /// The largest partition map that any store of each cluster knows of.
-    partitions: BTreeMap<ClusterId, PartitionMap>,
+    partition_maps: BTreeMap<ClusterId, PartitionMap>,
 }
 
 /// One replica of a partition in a source directory.
@@ -297,10 +299,10 @@ impl LatestReplicas {
     /// Adds the partitions of a store copy. If `should_import` is false, its partitions are only
     /// compared with others and not imported.
     fn add(&mut self, copy: &StoreCopy, should_import: bool) {
-        let state = copy.cluster();
+        let state = copy.cluster_state();
         let cluster = state.cluster.unwrap_or(ClusterId(0));
         let map = self
-            .partitions
+            .partition_maps
             .entry(cluster)
             .or_insert_with(|| state.partition_map());
         *map = map.with_count(map.count().max(state.partition_map().count()));
@@ -330,7 +332,7 @@ impl LatestReplicas {
     }
 
     fn print_missing(&self) {
-        for (cluster, map) in &self.partitions {
+        for (cluster, map) in &self.partition_maps {
             let partitions = map.count();
             let found = self.replicas.keys().filter(|(id, _)| id == cluster).count();
             if found < partitions as usize {
@@ -363,7 +365,7 @@ impl LatestReplicas {
         partition: PartitionId,
         reader: &PartitionReader,
     ) -> PartitionReader {
-        let Some(map) = self.partitions.get(&cluster) else {
+        let Some(map) = self.partition_maps.get(&cluster) else {
             return reader.clone();
         };
 

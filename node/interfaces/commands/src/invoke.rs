@@ -82,7 +82,7 @@ pub async fn run(
         headers: Vec::new(),
         body: body.into(),
     }
-    .api_token(context.api_token());
+    .with_api_token(context.api_token());
     add_headers(&mut request, &args.headers)?;
 
     let response = endpoint.fetch(request).await?;

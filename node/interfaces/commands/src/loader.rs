@@ -106,7 +106,7 @@ impl RowLoader {
             recorded_steps: steps,
             ..Self::new(node, LoadMode::Replace)
         };
-        loader.client.run = Some(run);
+        loader.client.restore_run = Some(run);
         loader
     }
 
@@ -292,13 +292,13 @@ impl RowLoader {
     /// Sends all buffered steps. In a restore, then records the step count in the cluster.
     async fn flush(&mut self) -> anyhow::Result<()> {
         // A restore has raised the revisions at its beginning.
-        if self.client.run.is_none() && self.raised_above < Some(self.highest_revision) {
+        if self.client.restore_run.is_none() && self.raised_above < Some(self.highest_revision) {
             self.client.raise_revisions(self.highest_revision).await?;
             self.raised_above = Some(self.highest_revision);
         }
 
         let rows = std::mem::take(&mut self.registry.1);
-        if let Some(run) = self.client.run.filter(|_| !rows.is_empty()) {
+        if let Some(run) = self.client.restore_run.filter(|_| !rows.is_empty()) {
             self.client
                 .send(RestoreRegistryRows { run }, rows.into())
                 .await
@@ -315,7 +315,11 @@ impl RowLoader {
             )
             .await?;
 
-        if let Some(run) = self.client.run.filter(|_| self.recorded_steps < self.steps) {
+        if let Some(run) = self
+            .client
+            .restore_run
+            .filter(|_| self.recorded_steps < self.steps)
+        {
             self.client
                 .request(RecordRestoreProgress {
                     run,

@@ -20,7 +20,7 @@ pub fn read(
     role: OperatorRole,
 ) -> anyhow::Result<String> {
     for dir in registry.member_dirs(node) {
-        let file = role.file(&data_dir::shared_data_dir(&dir).unwrap_or(dir));
+        let file = role.token_file(&data_dir::shared_data_dir(&dir).unwrap_or(dir));
         match node.read_file(&file) {
             Ok(line) => return Ok(printable(line.trim())),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}

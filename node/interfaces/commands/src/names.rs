@@ -180,7 +180,7 @@ async fn print(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     if form == OutputForm::Json {
-        table::json(&names, out)?;
+        table::print_json(&names, out)?;
     } else {
         let rows = names.into_iter().map(|row| {
             [
@@ -191,7 +191,7 @@ async fn print(
                 row.reason,
             ]
         });
-        table::show(out, &["NAMESPACE", "KIND", "NAME", "APPS", "REASON"], rows)?;
+        table::print_or_none(out, &["NAMESPACE", "KIND", "NAME", "APPS", "REASON"], rows)?;
     }
 
     let request = ListNames {

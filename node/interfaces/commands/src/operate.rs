@@ -22,7 +22,7 @@ use crate::backup;
 use crate::context::{ClientContext, CommandScope, OutputForm, ReportArgs};
 use crate::laptop_status::{self, verdict};
 use crate::operator_client::{ClusterApiError, OperatorClient};
-use crate::table::{self, json, optional};
+use crate::table::{self, optional, print_json};
 
 /// How long one request waits for the end of a drain. Then the command prints the progress.
 pub const WAIT_SECONDS: WaitSeconds = WaitSeconds(2);
@@ -63,7 +63,7 @@ pub async fn status(
         context.request(GetStatus {}).await?
     };
     if form == OutputForm::Json {
-        return json(&response, out);
+        return print_json(&response, out);
     }
 
     let backups = response.backups.iter().map(backup::status_line);
@@ -92,7 +92,7 @@ pub async fn status(
 /// Most errors are retried, because the node may still be starting.
 async fn wait_until_may_stop(
     context: &ClientContext<'_>,
-    seconds: u32,
+    timeout_seconds: u32,
 ) -> anyhow::Result<StatusAnswer> {
     let mut last_reason = String::new();
     let poll = async {
@@ -121,10 +121,10 @@ async fn wait_until_may_stop(
         }
     };
 
-    let response = tokio::time::timeout(Duration::from_secs(seconds.into()), poll).await;
-    response
-        .ok()
-        .with_context(|| format!("after {seconds} s, no node may be stopped yet: {last_reason}"))?
+    let response = tokio::time::timeout(Duration::from_secs(timeout_seconds.into()), poll).await;
+    response.ok().with_context(|| {
+        format!("after {timeout_seconds} s, no node may be stopped yet: {last_reason}")
+    })?
 }
 
 /// Returns why no node may be stopped, or `None` if one may.
@@ -147,7 +147,7 @@ pub async fn nodes(
 ) -> anyhow::Result<u8> {
     let response = context.request(ListNodes::default()).await?;
     if form == OutputForm::Json {
-        return json(&response, out);
+        return print_json(&response, out);
     }
 
     let titles = [
@@ -174,7 +174,7 @@ pub async fn partitions(
 ) -> anyhow::Result<u8> {
     let response = context.request(ListPartitions {}).await?;
     if form == OutputForm::Json {
-        return json(&response, out);
+        return print_json(&response, out);
     }
 
     let titles = [
@@ -266,7 +266,7 @@ pub async fn run(
         let response = send_with_retries(&client, operation, last_line.is_some()).await?;
         if response.done {
             match args.form {
-                OutputForm::Json => json(&response, out)?,
+                OutputForm::Json => print_json(&response, out)?,
                 OutputForm::Table => {
                     writeln!(out, "{}", operation.success_message()).map(|()| 0)?
                 }
@@ -407,12 +407,12 @@ fn transfer_line(transfer: &ListedTransfer) -> String {
     format!("Transfer    {}", table::printable(&line))
 }
 
-/// Returns a sentence saying that `spare` of the storage nodes may fail.
-pub fn fault_tolerance_line(storage_nodes: usize, spare: usize) -> String {
+/// Returns a sentence saying that `may_fail` of the storage nodes may fail.
+pub fn fault_tolerance_line(storage_nodes: usize, may_fail: usize) -> String {
     if storage_nodes == 1 {
         return "One node stores the data, so it has the only copy.".to_owned();
     }
-    match spare {
+    match may_fail {
         0 => "No storage node may fail at this moment without loss of service.".to_owned(),
         1 => "One storage node may fail at this moment without loss of service, whichever it is."
             .to_owned(),
@@ -481,7 +481,7 @@ fn node_row(node: ListedNode) -> Vec<String> {
 }
 
 fn partition_row(group: &ListedGroup) -> Vec<String> {
-    let names_in_seat = |seat: &str| {
+    let names_with_role = |seat: &str| {
         let replicas = group
             .replicas
             .iter()
@@ -497,8 +497,8 @@ fn partition_row(group: &ListedGroup) -> Vec<String> {
         optional(group.owner.as_ref().map(|node| &node.name)),
         optional(group.epoch),
         optional(group.leader.as_ref().map(|node| &node.name)),
-        names_in_seat("voter"),
-        names_in_seat("learner"),
+        names_with_role("voter"),
+        names_with_role("learner"),
         optional((group.settled < group.version).then_some("yes")),
         optional(group.applied),
         group.lease_age_ms.map(human::millis).unwrap_or_default(),

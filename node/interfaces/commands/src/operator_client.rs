@@ -41,7 +41,7 @@ impl OperatorClient {
             headers,
             body,
         }
-        .token(self.token.as_deref())
+        .with_operator_token(self.token.as_deref())
     }
 }
 

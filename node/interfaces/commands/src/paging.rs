@@ -83,7 +83,7 @@ paged! {
 pub struct RowPages<R: PagedRequest> {
     pub rows: Vec<R::Row>,
     /// The first response, without its rows. `None` if the limit is 0.
-    pub first: Option<R::Response>,
+    pub first_response: Option<R::Response>,
 }
 
 /// Fetches all rows in `range`, overriding the request's `limit` and `after`.
@@ -95,7 +95,7 @@ pub async fn fetch_pages<R: PagedRequest>(
     let client = context.client()?;
     let mut pages = RowPages::<R> {
         rows: Vec::new(),
-        first: None,
+        first_response: None,
     };
 
     let mut after = range.after.clone();
@@ -115,7 +115,7 @@ impl<R: PagedRequest> RowPages<R> {
     fn add(&mut self, mut response: R::Response, after: Option<&str>) -> Option<String> {
         let (rows, next) = R::take_rows(&mut response);
         self.rows.extend(rows);
-        self.first.get_or_insert(response);
+        self.first_response.get_or_insert(response);
         next.filter(|next| Some(next.as_str()) != after)
     }
 }
@@ -135,7 +135,7 @@ mod tests {
         };
         let mut pages = RowPages::<ListReminders> {
             rows: Vec::new(),
-            first: None,
+            first_response: None,
         };
         let next = pages.add(
             RemindersAnswer {
@@ -152,7 +152,7 @@ mod tests {
         assert_eq!((pages.add(last, Some("1")), pages.rows.len()), (None, 1));
         assert_eq!(pages.add(empty("3"), Some("3")), None);
         assert_eq!(
-            pages.first.unwrap().given_up.len(),
+            pages.first_response.unwrap().given_up.len(),
             1,
             "the other fields are those of the first page"
         );

@@ -153,7 +153,7 @@ pub async fn run(
     }
 }
 
-fn encode(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
@@ -184,7 +184,7 @@ async fn call_management_api(
     };
     let response = context
         .endpoint()?
-        .fetch(request.token(context.token()))
+        .fetch(request.with_operator_token(context.operator_token()))
         .await?;
 
     if response.status.is_success() {
@@ -212,7 +212,7 @@ async fn list(
         .await
         .map_err(simplify_error)?;
     if form == OutputForm::Json {
-        return table::json(&response, out);
+        return table::print_json(&response, out);
     }
     if response.port.is_none() {
         writeln!(
@@ -275,7 +275,7 @@ async fn deploy(
 
     let import = format!(
         "/v1/o/callboard/{kind}?action=import&name={}",
-        encode(&name)
+        percent_encode(&name)
     );
     let imported = call_management_api(context, "POST", import, files.to_zip()?).await?;
     let imported: Value = serde_json::from_slice(&imported.body)?;
@@ -290,7 +290,7 @@ async fn deploy(
             // Removes what this command has imported. The node keeps a revision that is deployed.
             let path = format!(
                 "/v1/o/callboard/{kind}/{}/revisions/{revision}",
-                encode(&name)
+                percent_encode(&name)
             );
             let _ = call_management_api(context, "DELETE", path, Vec::new()).await;
             return Err(error);
@@ -338,8 +338,8 @@ async fn undeploy(
     let path = |kind| {
         format!(
             "/v1/o/callboard/e/{}/{kind}/{}/deployments",
-            encode(environment),
-            encode(name)
+            percent_encode(environment),
+            percent_encode(name)
         )
     };
     let mut undeployed = call_management_api(context, "DELETE", path("apis"), Vec::new()).await;
@@ -359,8 +359,8 @@ async fn deploy_revision(
     (name, revision): (&str, u32),
     environment: &str,
 ) -> anyhow::Result<Vec<String>> {
-    let environment = encode(environment);
-    let name = encode(name);
+    let environment = percent_encode(environment);
+    let name = percent_encode(name);
     let path =
         format!("/v1/o/callboard/e/{environment}/{kind}/{name}/revisions/{revision}/deployments");
     let response: Value = serde_json::from_slice(
@@ -403,11 +403,11 @@ fn check(
             Ok(bundle) if bundle.kind == BundleKind::SharedFlow => {
                 let mut shared = shared.clone();
                 shared.insert(bundle.name.clone(), bundle.files.clone());
-                let called = compile(
+                let compiled = compile(
                     stub_caller(bundle).source(&shared, &environment.settings),
                     &mut problems,
                 );
-                called.is_none().then(|| problems.to_string())
+                compiled.is_none().then(|| problems.to_string())
             }
             Ok(bundle) => {
                 match compile(bundle.source(&shared, &environment.settings), &mut problems) {
@@ -483,23 +483,23 @@ fn add_unless_conflicting(
     Some(conflict.to_string())
 }
 
-/// Waits up to `wait` seconds for a request to the proxy, and prints its steps.
+/// Waits up to `wait_seconds` seconds for a request to the proxy, and prints its steps.
 async fn trace(
     context: &ClientContext<'_>,
     name: &str,
-    wait: u64,
+    wait_seconds: u64,
     form: OutputForm,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let response = context
         .request(TraceProxy {
             name: name.to_owned(),
-            wait: Some(wait),
+            wait: Some(wait_seconds),
         })
         .await
         .map_err(simplify_error)?;
     if form == OutputForm::Json {
-        return table::json(&response, out);
+        return table::print_json(&response, out);
     }
 
     writeln!(

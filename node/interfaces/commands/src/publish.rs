@@ -73,7 +73,7 @@ pub async fn run(
     });
     let response = context
         .endpoint()?
-        .fetch(request.api_token(context.api_token()))
+        .fetch(request.with_api_token(context.api_token()))
         .await?;
 
     anyhow::ensure!(

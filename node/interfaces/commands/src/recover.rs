@@ -14,7 +14,7 @@ use callboard_admin::requests::{GetStatus, RecoverCluster};
 use clap::Args;
 
 use crate::context::{ClientContext, OutputForm, ReportArgs};
-use crate::table::{json, optional};
+use crate::table::{optional, print_json};
 
 /// The interval between status checks while the cluster restarts.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,7 +44,7 @@ pub async fn run(
         .await?;
 
     match form {
-        OutputForm::Json => drop(json(&response, out)?),
+        OutputForm::Json => drop(print_json(&response, out)?),
         OutputForm::Table => report_lines(&response)
             .iter()
             .try_for_each(|line| writeln!(out, "{line}"))?,

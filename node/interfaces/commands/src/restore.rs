@@ -397,12 +397,12 @@ async fn check_layouts(
             continue;
         }
 
-        let conflicting = Some(layout.clone());
+        let conflicting_layout = Some(layout.clone());
         let mut rows = store
             .fold(
                 point,
                 &std::env::temp_dir(),
-                move |name| layout_for(name) == conflicting,
+                move |name| layout_for(name) == conflicting_layout,
                 drop,
             )
             .await?;

@@ -155,12 +155,12 @@ pub async fn reminders(
         }) => (ScheduleVerb::Delete, actors, selection),
     };
 
-    let owner = ScheduleOwnerFilter {
+    let filter = ScheduleOwnerFilter {
         actor_type: Some(actors.actor_type),
         id: actors.id,
         app: None,
     };
-    fire_or_delete(context, verb, &owner, selection, out).await
+    fire_or_delete(context, verb, &filter, selection, out).await
 }
 
 /// Lists, fires or deletes jobs.
@@ -204,12 +204,12 @@ pub async fn jobs(
         }) => (ScheduleVerb::Delete, app, selection),
     };
 
-    let owner = ScheduleOwnerFilter {
+    let filter = ScheduleOwnerFilter {
         actor_type: None,
         id: None,
         app: Some(app),
     };
-    fire_or_delete(context, verb, &owner, selection, out).await
+    fire_or_delete(context, verb, &filter, selection, out).await
 }
 
 /// Prints the jobs and their most recent dropped firings.
@@ -233,7 +233,7 @@ async fn list_jobs(
     dropped_firings.retain(|row| row.app.is_some());
 
     if form == OutputForm::Json {
-        return table::json(&json!({ "jobs": jobs, "givenUp": dropped_firings }), out);
+        return table::print_json(&json!({ "jobs": jobs, "givenUp": dropped_firings }), out);
     }
 
     let rows = jobs.into_iter().map(|row| {
@@ -248,7 +248,7 @@ async fn list_jobs(
             row.dropped.to_string(),
         ]
     });
-    table::show(
+    table::print_or_none(
         out,
         &[
             "NAMESPACE",
@@ -276,7 +276,7 @@ async fn list_jobs(
                 row.reason,
             ]
         });
-        table::show(
+        table::print_or_none(
             out,
             &[
                 "NAMESPACE",
@@ -298,7 +298,7 @@ async fn list_jobs(
 async fn fire_or_delete(
     context: ClientContext<'_>,
     verb: ScheduleVerb,
-    owner: &ScheduleOwnerFilter,
+    filter: &ScheduleOwnerFilter,
     selection: ScheduleChoice,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
@@ -322,7 +322,7 @@ async fn fire_or_delete(
         let page = change_page(
             &context,
             verb,
-            owner,
+            filter,
             namespace.clone(),
             name.clone(),
             after.clone(),
@@ -358,7 +358,7 @@ async fn fire_or_delete(
 async fn change_page(
     context: &ClientContext<'_>,
     verb: ScheduleVerb,
-    owner: &ScheduleOwnerFilter,
+    filter: &ScheduleOwnerFilter,
     namespace: Option<String>,
     name: Option<String>,
     after: Option<String>,
@@ -367,7 +367,7 @@ async fn change_page(
         actor_type,
         id,
         app,
-    } = owner.clone();
+    } = filter.clone();
 
     match verb {
         ScheduleVerb::Fire { dropped } => {

@@ -165,7 +165,7 @@ async fn list<R: PagedRequest<Row: Serialize>, const N: usize>(
     let context = &context.with_node(report.node);
     let found = fetch_pages(context, request, &range).await?.rows;
     if report.form == OutputForm::Json {
-        return table::json(&found, out);
+        return table::print_json(&found, out);
     }
 
     // Distinguish an unknown service from one that has no rows.
@@ -193,7 +193,7 @@ async fn list<R: PagedRequest<Row: Serialize>, const N: usize>(
             .chain(row_cells)
             .collect::<Vec<_>>()
     });
-    table::show(out, &[SERVICE_TITLES, &titles[..]].concat(), rows)?;
+    table::print_or_none(out, &[SERVICE_TITLES, &titles[..]].concat(), rows)?;
     Ok(0)
 }
 

@@ -270,14 +270,14 @@ pub async fn run(
 /// Prints the values that `key` has had.
 async fn print_history(
     context: &ClientContext<'_>,
-    place: SettingPlace,
+    location: SettingPlace,
     key: String,
     json: bool,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let history = place.fetch_history(context, key).await?;
+    let history = location.fetch_history(context, key).await?;
     if json {
-        return table::json(&history, out);
+        return table::print_json(&history, out);
     }
 
     let rows = history.versions.into_iter().map(|row| {
@@ -286,22 +286,22 @@ async fn print_history(
             row.value.unwrap_or_else(|| "(deleted)".to_owned()),
         ]
     });
-    table::show(out, &["SET AT", "VALUE"], rows)?;
+    table::print_or_none(out, &["SET AT", "VALUE"], rows)?;
     Ok(0)
 }
 
 /// Prints the value of `key`, or all items if there is no key.
 async fn print_items(
     context: &ClientContext<'_>,
-    place: SettingPlace,
+    location: SettingPlace,
     key: Option<String>,
     json: bool,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let items = place.fetch_items(context, key.clone()).await?;
+    let items = location.fetch_items(context, key.clone()).await?;
 
     match key {
-        Some(key) if json => return table::json(single_item(&items, &key)?, out),
+        Some(key) if json => return table::print_json(single_item(&items, &key)?, out),
         Some(key) => {
             let value = single_item(&items, &key)?.value.clone();
             writeln!(
@@ -310,8 +310,8 @@ async fn print_items(
                 format_value(value, std::io::stdout().is_terminal())
             )?;
         }
-        None if json => return table::json(&items, out),
-        None if place.kie => {
+        None if json => return table::print_json(&items, out),
+        None if location.kie => {
             let cells = |row: SettingLine| {
                 [
                     row.domain,
@@ -323,13 +323,13 @@ async fn print_items(
                 ]
             };
             let titles = ["DOMAIN", "PROJECT", "KEY", "LABELS", "STATUS", "VALUE"];
-            table::show(out, &titles, items.into_iter().map(cells))?;
+            table::print_or_none(out, &titles, items.into_iter().map(cells))?;
         }
         None => {
             let rows = items
                 .into_iter()
                 .map(|row| [row.namespace, row.store, row.key, row.value]);
-            table::show(out, &["NAMESPACE", "STORE", "KEY", "VALUE"], rows)?;
+            table::print_or_none(out, &["NAMESPACE", "STORE", "KEY", "VALUE"], rows)?;
         }
     }
     Ok(0)
@@ -338,7 +338,7 @@ async fn print_items(
 /// Sets `key` to `value`, or to the standard input if `value` is `-`.
 async fn set_item(
     context: &ClientContext<'_>,
-    place: SettingPlace,
+    location: SettingPlace,
     key: String,
     mut value: String,
     out: &mut impl Write,
@@ -350,15 +350,15 @@ async fn set_item(
             .context("read standard input")?;
     }
 
-    let store = place.store.clone();
-    let namespace = place.namespace.clone().unwrap_or_default();
-    place.set(context, key.clone(), value).await?;
+    let store = location.store.clone();
+    let namespace = location.namespace.clone().unwrap_or_default();
+    location.set(context, key.clone(), value).await?;
     writeln!(out, "Set {key}.")?;
 
     // The item is set, so the command succeeds even if the node does not list the stores.
     if let Some(store) = &store
         && let Ok(stores) = context.request(ListSettingStores::default()).await
-        && let Some(warning) = stores.warning(&namespace, store)
+        && let Some(warning) = stores.unknown_store_warning(&namespace, store)
     {
         // The line may be lost if stderr is closed.
         let _ = writeln!(std::io::stderr(), "Warning: {}", table::printable(&warning));

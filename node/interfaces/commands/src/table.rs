@@ -51,7 +51,7 @@ pub fn print_with_max_width(
 }
 
 /// Prints a table like [`print()`], or `None.` if there are no rows.
-pub fn show<R: Into<Vec<String>>>(
+pub fn print_or_none<R: Into<Vec<String>>>(
     out: &mut impl Write,
     titles: &[&str],
     rows: impl Iterator<Item = R>,
@@ -65,7 +65,7 @@ pub fn show<R: Into<Vec<String>>>(
 }
 
 /// Prints the output of `--json`, and returns the exit code 0.
-pub fn json(response: &impl Serialize, out: &mut impl Write) -> anyhow::Result<u8> {
+pub fn print_json(response: &impl Serialize, out: &mut impl Write) -> anyhow::Result<u8> {
     writeln!(out, "{}", serde_json::to_string_pretty(response)?)?;
     Ok(0)
 }

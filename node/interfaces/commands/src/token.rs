@@ -75,7 +75,7 @@ pub async fn run(
     };
     if let Some(role) = role {
         if args.rotate {
-            rotate(&context, node, role).await?;
+            rotate_operator_tokens(&context, node, role).await?;
         }
         writeln!(out, "{}", read(&context.registry, node, role)?)?;
         return Ok(0);
@@ -84,7 +84,7 @@ pub async fn run(
     if args.rotate {
         context.request(RotateKeys {}).await?;
     }
-    let file: PathBuf = node.data_dir.join(keyring::TOKEN);
+    let file: PathBuf = node.data_dir.join(keyring::TOKEN_FILE);
     let text = match node.read_file(&file) {
         Err(error) if error.kind() == ErrorKind::NotFound => bail!(
             "{}: no token there. The links of this cluster are open (not encrypted), or its \
@@ -101,7 +101,7 @@ pub async fn run(
 
 /// Rotates the operator tokens and waits until the new one is on disk. A gateway may respond before
 /// the storage node has written it.
-async fn rotate(
+async fn rotate_operator_tokens(
     context: &ClientContext<'_>,
     node: &RunningNode,
     role: OperatorRole,

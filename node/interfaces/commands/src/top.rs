@@ -64,7 +64,7 @@ pub async fn run(
     };
 
     if form == OutputForm::Json {
-        return table::json(&context.request(request).await?, out);
+        return table::print_json(&context.request(request).await?, out);
     }
 
     let first = TopFrame::fetch(context, &request).await?;

@@ -247,7 +247,7 @@ async fn list_topics(
     match report.form {
         OutputForm::Json => writeln!(out, "{}", serde_json::to_string_pretty(&list)?)?,
         OutputForm::Table => {
-            table::show(out, &TOPIC_COLUMNS, list.topics.iter().flat_map(topic_rows))?;
+            table::print_or_none(out, &TOPIC_COLUMNS, list.topics.iter().flat_map(topic_rows))?;
             print_delayed(out, &list.topics)?;
             if list.is_partial {
                 writeln!(
@@ -261,11 +261,11 @@ async fn list_topics(
     Ok(())
 }
 
-/// Fetches one page of a topic's events, or of the parked events of the group `parked`.
+/// Fetches one page of a topic's events, or of the parked events of the group `parked_group`.
 async fn fetch_events(
     context: &ClientContext<'_>,
     choice: TopicChoice,
-    parked: Option<String>,
+    parked_group: Option<String>,
     delayed: bool,
     limit: PageLimit,
     after: Option<String>,
@@ -276,7 +276,7 @@ async fn fetch_events(
         namespace,
     } = choice;
 
-    let page = match parked {
+    let page = match parked_group {
         Some(group) => {
             context
                 .request(ListParked {

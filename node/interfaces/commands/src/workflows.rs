@@ -73,7 +73,7 @@ pub async fn run(
     match action.unwrap_or(WorkflowSubcommand::List(list)) {
         WorkflowSubcommand::List(args) => scope.list(args, out).await?,
         WorkflowSubcommand::Show { id, json: true } => {
-            return table::json(&scope.fetch_details(id).await?, out);
+            return table::print_json(&scope.fetch_details(id).await?, out);
         }
         WorkflowSubcommand::Show { id, json: false } => {
             print::timeline(out, &scope.fetch_details(id).await?)?
@@ -151,7 +151,7 @@ impl WorkflowScope<'_> {
         let pages = fetch_pages(&self.context, request, &RowRange::default()).await?;
         Ok(WorkflowDetails {
             events: pages.rows,
-            ..pages.first.unwrap_or_default()
+            ..pages.first_response.unwrap_or_default()
         })
     }
 

@@ -134,7 +134,7 @@ async fn perform(
         DeleteKieValue::NAME => {
             run_simple::<DeleteKieValue>(visit, form, (), "The item is deleted.").await?
         }
-        SetSetting::NAME => set_item(visit, parse_request(form)?, body).await?,
+        SetSetting::NAME => save_setting(visit, parse_request(form)?, body).await?,
         CallActor::NAME => call_outcome(
             &visit
                 .send(parse_request::<CallActor>(form)?, body.into())
@@ -235,12 +235,16 @@ async fn run_simple<R: ConsoleAction>(
 }
 
 /// Saves a configuration item, with a warning if no running app defines its store.
-async fn set_item(visit: &PageVisit, item: SetSetting, value: String) -> ApiResult<ActionOutcome> {
+async fn save_setting(
+    visit: &PageVisit,
+    item: SetSetting,
+    value: String,
+) -> ApiResult<ActionOutcome> {
     visit.send(item.clone(), value).await?;
 
     let stores = visit.request(ListSettingStores::default()).await.ok();
     let warning = stores.and_then(|stores| {
-        stores.warning(
+        stores.unknown_store_warning(
             &item.namespace.unwrap_or_default(),
             &item.store.unwrap_or_default(),
         )

@@ -7,7 +7,7 @@
 
 use std::net::IpAddr;
 
-use callboard_http::sites::{LinkUse, SiteRefusal, SiteRules};
+use callboard_http::sites::{CrossSiteLinks, SiteRefusal, SiteRules};
 use http::header::FORWARDED;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName};
@@ -48,7 +48,7 @@ impl OriginGuard {
             head.headers.remove(name);
         }
 
-        self.sites.refusal(client, head, LinkUse::Allowed)
+        self.sites.refusal(client, head, CrossSiteLinks::Allowed)
     }
 
     /// Whether a POST comes from a page of this console. `token` is the page token in its form.

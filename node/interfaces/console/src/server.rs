@@ -79,7 +79,7 @@ impl RequestHandler for ConsoleServer {
         })
     }
 
-    fn connected(&self, client: SocketAddr) -> Self {
+    fn for_client(&self, client: SocketAddr) -> Self {
         Self {
             client: client.ip().to_canonical(),
             ..self.clone()
@@ -136,7 +136,7 @@ impl ConsoleServer {
             backend: self.backend.clone(),
             client: self.client,
             credentials: credentials.collect(),
-            time_limit: READ_TIMEOUT,
+            timeout: READ_TIMEOUT,
             path: head.uri.path().to_owned(),
             query: FormValues::parse(head.uri.query().unwrap_or_default())?,
             page_token: self.guard.page_token().to_owned(),
@@ -179,7 +179,7 @@ impl ConsoleServer {
             Err(refusal) => return text(refusal.status, words::sentence(&refusal.message)),
         }
 
-        visit.time_limit = ACTION_TIMEOUT;
+        visit.timeout = ACTION_TIMEOUT;
         let (status, page) = actions::run(&visit, form).await;
         page_response(status, &visit, &page)
     }

@@ -375,7 +375,7 @@ impl DataTable {
     }
 
     /// Renders the table, or the [`empty`] placeholder if it has no rows.
-    pub fn or_empty(self, title: &str, hint: &str) -> Markup {
+    pub fn render_or_placeholder(self, title: &str, hint: &str) -> Markup {
         if self.rows.is_empty() {
             empty(title, hint)
         } else {
@@ -384,7 +384,7 @@ impl DataTable {
     }
 
     /// Renders the table, or nothing if it has no rows.
-    pub fn unless_empty(self) -> Markup {
+    pub fn render_or_nothing(self) -> Markup {
         if self.rows.is_empty() {
             Markup::default()
         } else {
@@ -523,7 +523,7 @@ impl ActionForm {
     }
 
     /// Renders the form, or nothing if it is omitted.
-    pub fn done(self) -> Markup {
+    pub fn into_markup(self) -> Markup {
         if self.is_left_out {
             Markup::default()
         } else {

@@ -121,7 +121,7 @@ pub struct PageVisit {
     /// The headers with the user's token or session.
     pub credentials: HeaderMap,
     /// The timeout of each request to the cluster API.
-    pub time_limit: Duration,
+    pub timeout: Duration,
     pub path: String,
     pub query: FormValues,
     pub page_token: String,
@@ -141,7 +141,7 @@ impl AdminClient for PageVisit {
         *request.method_mut() = encoded.method;
         *request.headers_mut() = self.credentials.clone();
 
-        let limit = self.time_limit;
+        let limit = self.timeout;
         let timeout_error = |_| {
             ApiRefusal::unavailable(format!(
                 "the cluster has not answered within {} s",
@@ -183,17 +183,17 @@ impl PageVisit {
         form.only_if(self.may_change() || R::ROUTE.right() != AdminRight::Change)
     }
 
-    /// Renders the pagination links of a list. `cursor` names the query parameter that says where
+    /// Renders the pagination links of a list. `cursor_parameter` names the query parameter that says where
     /// the list starts.
-    pub fn pager(&self, cursor: &str, next: Option<&str>) -> Markup {
+    pub fn pager(&self, cursor_parameter: &str, next: Option<&str>) -> Markup {
         let page_url = |after: &str| {
             let mut parameters = self.query.pairs();
-            parameters.retain(|(name, _)| *name != cursor);
-            parameters.push((cursor, after));
+            parameters.retain(|(name, _)| *name != cursor_parameter);
+            parameters.push((cursor_parameter, after));
             url(&self.path, &parameters)
         };
 
-        let first = (!self.query.get(cursor).is_empty())
+        let first = (!self.query.get(cursor_parameter).is_empty())
             .then(|| link("button", "First page", page_url("")));
         let next = next.map(|next| link("button", "Next page", page_url(next)));
         first

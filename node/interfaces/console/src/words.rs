@@ -46,7 +46,7 @@ pub fn pretty_json(text: &str) -> String {
 
     let mut out = String::new();
     let mut depth = 0_usize;
-    let mut has_opened = false;
+    let mut follows_opening = false;
     let mut chars = text.chars();
     while let Some(character) = chars
         .by_ref()
@@ -55,13 +55,13 @@ pub fn pretty_json(text: &str) -> String {
         let closes = matches!(character, '}' | ']');
         depth = depth.saturating_sub(usize::from(closes));
         // An empty object or array stays on its line.
-        if closes != has_opened {
+        if closes != follows_opening {
             out.push_str(&line_break(depth));
         }
 
         out.push(character);
-        has_opened = matches!(character, '{' | '[');
-        depth += usize::from(has_opened);
+        follows_opening = matches!(character, '{' | '[');
+        depth += usize::from(follows_opening);
         match character {
             ',' => out.push_str(&line_break(depth)),
             ':' => out.push(' '),

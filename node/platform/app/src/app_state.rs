@@ -25,7 +25,7 @@ use super::AppView;
 #[derive(Debug, Clone, Copy)]
 pub struct ObservationPlan {
     /// How many failed checks make the app unhealthy. `None` without health checks.
-    pub threshold: Option<u32>,
+    pub failure_threshold: Option<u32>,
     /// Whether `/dapr/config` is fetched.
     pub read_config: bool,
 }
@@ -96,7 +96,7 @@ pub struct AppState {
     /// The types that this process of the app has declared. Kept while the app is unhealthy.
     types: Option<Arc<HostedTypes>>,
     /// Whether the end of the process has been counted since the port was last open.
-    gone: bool,
+    is_end_counted: bool,
 }
 
 impl AppState {
@@ -106,7 +106,7 @@ impl AppState {
             view: AppView::default(),
             failures: 0,
             types: None,
-            gone: false,
+            is_end_counted: false,
         }
     }
 
@@ -117,7 +117,10 @@ impl AppState {
     pub fn next_step(&self) -> ObservationStep {
         if !self.view.port_open {
             ObservationStep::Dial
-        } else if self.plan.threshold.is_some() && !self.view.healthy && !self.view.config_read {
+        } else if self.plan.failure_threshold.is_some()
+            && !self.view.healthy
+            && !self.view.config_read
+        {
             ObservationStep::Probe
         } else if !self.view.config_read {
             ObservationStep::ReadConfig
@@ -132,7 +135,7 @@ impl AppState {
             AppEvent::Accepted => self.on_accepted(),
             // The first refusal proves that no process of the app runs, even if this node never saw
             // the port open. Instances from before a restart of the node are then gone, too.
-            AppEvent::Refused => !self.gone && self.on_gone(),
+            AppEvent::Refused => !self.is_end_counted && self.on_gone(),
             AppEvent::Closed => self.on_closed(),
             AppEvent::Gone => self.on_gone(),
             AppEvent::Probed { healthy: true } => self.on_healthy(),
@@ -153,8 +156,8 @@ impl AppState {
         }
 
         self.view.port_open = true;
-        self.gone = false;
-        self.view.healthy = self.plan.threshold.is_none();
+        self.is_end_counted = false;
+        self.view.healthy = self.plan.failure_threshold.is_none();
         self.view.config_read = self.view.healthy && !self.plan.read_config;
         true
     }
@@ -173,7 +176,7 @@ impl AppState {
     }
 
     fn on_gone(&mut self) -> bool {
-        self.gone = true;
+        self.is_end_counted = true;
         self.reset(AppView {
             app_process: self.view.app_process + 1,
             ..AppView::default()
@@ -201,7 +204,7 @@ impl AppState {
     }
 
     fn on_failure(&mut self) -> bool {
-        let Some(threshold) = self.plan.threshold else {
+        let Some(threshold) = self.plan.failure_threshold else {
             return false;
         };
         if !self.view.healthy {
@@ -262,14 +265,14 @@ mod tests {
 
     fn plain() -> AppState {
         AppState::new(ObservationPlan {
-            threshold: None,
+            failure_threshold: None,
             read_config: true,
         })
     }
 
     fn checked(threshold: u32) -> AppState {
         AppState::new(ObservationPlan {
-            threshold: Some(threshold),
+            failure_threshold: Some(threshold),
             read_config: true,
         })
     }
@@ -431,7 +434,7 @@ mod tests {
     #[test]
     fn a_disabled_config_is_never_read() {
         let mut app = AppState::new(ObservationPlan {
-            threshold: None,
+            failure_threshold: None,
             read_config: false,
         });
         app.apply(AppEvent::Accepted);
@@ -442,7 +445,7 @@ mod tests {
     #[test]
     fn an_app_whose_config_is_not_read_is_ready_when_its_first_check_passes() {
         let mut app = AppState::new(ObservationPlan {
-            threshold: Some(1),
+            failure_threshold: Some(1),
             read_config: false,
         });
         app.apply(AppEvent::Accepted);

@@ -31,7 +31,7 @@ impl CallShares {
         version: Version,
         actor_type: &str,
     ) -> Result<RequestPermit, ApiError> {
-        self.take(version, "actor type", actor_type)
+        self.acquire(version, "actor type", actor_type)
     }
 
     /// Acquires a permit for a call of an actor's method.
@@ -63,10 +63,10 @@ impl CallShares {
         version: Version,
         target: &str,
     ) -> Result<RequestPermit, ApiError> {
-        self.take(version, "target", canonical_name(target))
+        self.acquire(version, "target", canonical_name(target))
     }
 
-    fn take(&self, version: Version, kind: &str, name: &str) -> Result<RequestPermit, ApiError> {
+    fn acquire(&self, version: Version, kind: &str, name: &str) -> Result<RequestPermit, ApiError> {
         self.0.try_acquire(version, (kind, name)).ok_or_else(|| {
             let message =
                 format!("too many calls of the {kind} {name} are in progress on this node");

@@ -31,7 +31,7 @@ pub fn is_grpc_callback(path: &str) -> bool {
 /// `hosts` receives a lowercase actor type and returns whether the app hosts it.
 pub fn is_reserved(path: &str, hosts: impl Fn(&str) -> bool) -> bool {
     any_reading(path, |first, rest| match (first, rest) {
-        ("actors", [kind, ..]) => hosts(kind),
+        ("actors", [actor_type, ..]) => hosts(actor_type),
         _ => first == "dapr",
     })
 }

@@ -53,7 +53,7 @@ pub struct CallbackRoutes {
     /// The routes in the last list of the app.
     listed: watch::Sender<Arc<RouteSet>>,
     /// The process of the app that is served with `listed`.
-    settled: watch::Sender<Option<u64>>,
+    settled_process: watch::Sender<Option<u64>>,
     /// The app process whose list is awaited, and the deadline of that wait.
     list_deadline: Mutex<Option<(u64, Instant)>>,
     age: watch::Sender<RouteListAge>,
@@ -86,11 +86,11 @@ impl CallbackRoutes {
     /// Lets external requests reach this process of the app, once it has returned its list or keeps
     /// failing to do so.
     pub fn settle(&self, app_process: u64) {
-        self.settled.send_replace(Some(app_process));
+        self.settled_process.send_replace(Some(app_process));
     }
 
     pub(super) fn is_settled(&self, app_process: u64) -> bool {
-        *self.settled.borrow() == Some(app_process)
+        *self.settled_process.borrow() == Some(app_process)
     }
 
     /// Waits for [`settle`](Self::settle), unless requests have already waited too long for this
@@ -104,7 +104,7 @@ impl CallbackRoutes {
                 .1
         };
 
-        let mut settled = self.settled.subscribe();
+        let mut settled = self.settled_process.subscribe();
         let _ = tokio::time::timeout_at(
             deadline,
             settled.wait_for(|process| *process == Some(app_process)),

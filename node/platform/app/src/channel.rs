@@ -21,9 +21,9 @@ use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::{AppConfig, HealthCheck};
 use callboard_http::body::Body;
-use callboard_http::client::http1::{OPEN, SendError, WriteGate};
+use callboard_http::client::http1::{ALWAYS_OPEN, SendError, WriteGate};
 use callboard_http::client::net::DialError;
-use callboard_http::server::{OpenCount, OpenCounter};
+use callboard_http::server::{OpenCounter, OpenGuard};
 use callboard_http::{internal_headers, tunnel};
 use callboard_resources::middleware::{PipelineRun, run_pipeline};
 use callboard_resources::{LiveResources, ResourcePart};
@@ -40,7 +40,7 @@ use super::callback_routes::{CallbackRefusal, CallbackRoutes};
 use super::error::Error;
 use super::grants::TypeGrants;
 use super::limits::ChannelLimits;
-use super::shares::{AppShares, callback_user, invocation_user};
+use super::shares::{AppShares, callback_share_name, invocation_share_name};
 use super::view::AppView;
 use super::{call, callback_routes};
 use crate::metrics::AppCalls;
@@ -73,7 +73,7 @@ pub struct AppSlot {
     _permit: Option<OwnedSemaphorePermit>,
     /// A permit of the share of that limit that one actor type or kind of request may use.
     _share: Option<OwnedSemaphorePermit>,
-    _count: Option<OpenCount>,
+    _count: Option<OpenGuard>,
 }
 
 /// Handle of the app channel; clones share it.
@@ -105,7 +105,7 @@ pub(crate) struct AppChannelInner {
     draining: AtomicBool,
     limits: ChannelLimits,
     tasks: Tasks,
-    events: ActorEventStreams,
+    event_streams: ActorEventStreams,
     metrics: Arc<AppCalls>,
     stats: CallStats,
     /// Wakes the supervisor, because a connection failed or a type was called that no app hosts.
@@ -144,7 +144,7 @@ impl AppChannel {
             .and_then(|app| AppTransport::for_app(app, tasks, limits));
         let health = config.as_ref().and_then(|app| app.health.clone());
         let plan = ObservationPlan {
-            threshold: health.as_ref().map(|check| check.threshold.max(1)),
+            failure_threshold: health.as_ref().map(|check| check.threshold.max(1)),
             read_config: config
                 .as_ref()
                 .is_some_and(|app| app.read_config && !app.protocol.is_grpc()),
@@ -173,7 +173,7 @@ impl AppChannel {
             transport,
             limits,
             tasks: tasks.clone(),
-            events: ActorEventStreams::default(),
+            event_streams: ActorEventStreams::default(),
             metrics: Arc::new(metrics),
             stats: CallStats::default(),
             wake_supervisor: Notify::new(),
@@ -208,7 +208,7 @@ impl AppChannel {
     #[must_use]
     pub fn with_commit_at_turn_end(self, types: Vec<String>) -> Self {
         if !types.is_empty() && self.inner.commit_at_turn_end.set(types).is_ok() {
-            self.inner.publish();
+            self.inner.publish_view();
         }
         self
     }
@@ -217,7 +217,7 @@ impl AppChannel {
     pub fn grant_types(&self, grants: TypeGrants) {
         let before = std::mem::replace(&mut *self.inner.grants.lock(), grants.clone());
         if before != grants {
-            self.inner.publish();
+            self.inner.publish_view();
         }
     }
 
@@ -255,7 +255,7 @@ impl AppChannel {
     ///
     /// The app gave no complete response. [`Error::class`] says whether it may have run the
     /// request. A response with any status is not an error.
-    pub async fn call_if(
+    pub async fn call_gated(
         &self,
         mut request: Request<Bytes>,
         gate: WriteGate<'_>,
@@ -264,7 +264,7 @@ impl AppChannel {
         match &inner.transport {
             Some(AppTransport::Http1(_) | AppTransport::Http2(_)) => {
                 let transport = inner.transport_if_healthy()?;
-                let call = |request| self.call_on(transport, request, gate);
+                let call = |request| self.call_over_http(transport, request, gate);
 
                 let pipeline = if call::is_firing(&request) {
                     None
@@ -305,18 +305,20 @@ impl AppChannel {
         gate: WriteGate<'_>,
     ) -> Result<Response<Bytes>, Error> {
         let inner = &self.inner;
-        let _slot = inner.acquire_slot(callback_user(request.uri())).await?;
+        let _slot = inner
+            .acquire_slot(callback_share_name(request.uri()))
+            .await?;
 
         let sent = OnceLock::new();
         let gate = || gate() && inner.try_count_sent(&sent);
         inner
-            .events
+            .event_streams
             .call(request, &gate, inner.limits.message)
             .await
     }
 
     /// Whether the app can be reached to deactivate an actor of this type.
-    pub fn can_end(&self, actor_type: &str) -> bool {
+    pub fn can_deactivate(&self, actor_type: &str) -> bool {
         self.inner.speaks_http() || self.inner.view.borrow().streams.contains_key(actor_type)
     }
 
@@ -325,27 +327,31 @@ impl AppChannel {
     ///
     /// # Errors
     ///
-    /// The same as for [`AppChannel::call_if`], but never `Unhealthy` or `Forbidden`.
+    /// The same as for [`AppChannel::call_gated`], but never `Unhealthy` or `Forbidden`.
     pub async fn call_ignoring_health(
         &self,
         request: Request<Bytes>,
     ) -> Result<Response<Bytes>, Error> {
         match &self.inner.transport {
             Some(transport @ (AppTransport::Http1(_) | AppTransport::Http2(_))) => {
-                self.call_on(transport, request, OPEN).await
+                self.call_over_http(transport, request, ALWAYS_OPEN).await
             }
-            Some(AppTransport::Grpc(_)) | None => self.call_over_stream(&request, OPEN).await,
+            Some(AppTransport::Grpc(_)) | None => {
+                self.call_over_stream(&request, ALWAYS_OPEN).await
+            }
         }
     }
 
-    async fn call_on(
+    async fn call_over_http(
         &self,
         transport: &AppTransport,
         request: Request<Bytes>,
         gate: WriteGate<'_>,
     ) -> Result<Response<Bytes>, Error> {
         let inner = &self.inner;
-        let _slot = inner.acquire_slot(callback_user(request.uri())).await?;
+        let _slot = inner
+            .acquire_slot(callback_share_name(request.uri()))
+            .await?;
 
         let sent = OnceLock::new();
         let gate = || gate() && inner.try_count_sent(&sent);
@@ -388,9 +394,9 @@ impl AppChannel {
     ) -> Result<Response<Body>, Error> {
         let inner = &self.inner;
         let wait_for_start = !request.headers().contains_key(internal_headers::FAIL_FAST);
-        let user = invocation_user(request.headers());
+        let share_name = invocation_share_name(request.headers());
         let admission = self
-            .admit(wait_for_start, user)
+            .admit(wait_for_start, share_name)
             .await
             .inspect_err(|error| inner.count_unsent(&request, error));
         let (slot, transport) = admission?;
@@ -423,7 +429,7 @@ impl AppChannel {
         }
 
         internal_headers::strip(request.headers_mut());
-        let sent = inner.send(transport, request, OPEN);
+        let sent = inner.send(transport, request, ALWAYS_OPEN);
         let response = tokio::time::timeout(inner.limits.response, sent)
             .await
             .map_err(timeout_error)??;
@@ -507,7 +513,7 @@ impl AppChannel {
         if self.is_initialized() {
             return true;
         }
-        let (types, _streams) = self.inner.events.hosted();
+        let (types, _streams) = self.inner.event_streams.hosted();
         types.is_some()
     }
 
@@ -560,13 +566,13 @@ impl AppChannel {
     async fn admit(
         &self,
         wait_for_start: bool,
-        user: &str,
+        share_name: &str,
     ) -> Result<(AppSlot, &AppTransport), Error> {
         if !self.is_starting() {
             self.inner.transport_if_healthy()?;
         }
 
-        let slot = self.inner.acquire_slot(user).await?;
+        let slot = self.inner.acquire_slot(share_name).await?;
         let mut views = self.inner.view.subscribe();
         let mut connected = self.connect().await;
 
@@ -622,15 +628,15 @@ impl AppChannel {
 
 impl AppChannelInner {
     /// Waits until the app has capacity for one more request, and charges it to the share of
-    /// `user`: an actor type, or a kind of request such as `job`.
-    async fn acquire_slot(&self, user: &str) -> Result<AppSlot, Error> {
+    /// `share_name`: an actor type, or a kind of request such as `job`.
+    async fn acquire_slot(&self, share_name: &str) -> Result<AppSlot, Error> {
         // A request that waits for its slot counts, too. A node that stops ends its app when no
         // request is left.
         let count = self.calls.try_acquire();
 
         let share = match &self.shares {
             None => None,
-            Some(shares) => Some(Box::pin(shares.permit(user)).await?),
+            Some(shares) => Some(Box::pin(shares.permit(share_name)).await?),
         };
         let permit = match &self.slots {
             None => None,
@@ -757,7 +763,7 @@ impl AppChannelInner {
     ///
     /// Called from the write gate, so that a request that still waits for a connection is not
     /// counted.
-    fn try_count_sent(&self, sent: &OnceLock<Option<OpenCount>>) -> bool {
+    fn try_count_sent(&self, sent: &OnceLock<Option<OpenGuard>>) -> bool {
         sent.get_or_init(|| self.turns_in_flight.try_acquire())
             .is_some()
     }
@@ -784,7 +790,7 @@ impl AppChannelInner {
         let mut state = self.state.lock();
         let before = state.view().clone();
         // The process's parent has already logged the exit, and whether it was intended.
-        let is_reported = matches!(event, AppEvent::Gone);
+        let is_already_logged = matches!(event, AppEvent::Gone);
         if !state.apply(event) {
             return;
         }
@@ -793,7 +799,7 @@ impl AppChannelInner {
         self.admits_requests
             .store(self.health.is_none() || view.healthy, Ordering::Release);
 
-        let change = if is_reported {
+        let change = if is_already_logged {
             None
         } else {
             AppStatusChange::between(&before, &view)
@@ -823,7 +829,7 @@ impl AppChannelInner {
     }
 
     /// Publishes the view after a change of the app's streams, its grants or `commit_at_turn_end`.
-    fn publish(&self) {
+    fn publish_view(&self) {
         let state = self.state.lock();
         self.view.send_replace(self.effective_view(&state));
     }
@@ -845,8 +851,8 @@ impl AppChannelInner {
         }
 
         view.declared = view.hosted.take();
-        if let Some(named) = &view.declared {
-            view.hosted = self.grants.lock().hosted(named);
+        if let Some(declared) = &view.declared {
+            view.hosted = self.grants.lock().hosted(declared);
             // Callers that wait for the app's types must also wait for the grants.
             view.config_read &= view.hosted.is_some();
         }
@@ -860,7 +866,7 @@ impl AppChannelInner {
             return view;
         }
 
-        let (hosted, streams) = self.events.hosted();
+        let (hosted, streams) = self.event_streams.hosted();
         if self.transport.is_none() && hosted.is_some() {
             // An app without a port is healthy as long as it has a stream.
             view.healthy = true;

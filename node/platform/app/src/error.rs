@@ -17,7 +17,7 @@ pub enum Error {
     #[error("error invoking app channel: {0}")]
     NotSent(String),
     /// No byte of the request was written, because its gate or its route was closed; see
-    /// [`crate::AppChannel::call_if`] and [`crate::AppChannel::forward_with`].
+    /// [`crate::AppChannel::call_gated`] and [`crate::AppChannel::forward_with`].
     #[error("the request is not allowed any more")]
     Forbidden,
     /// The request was sent at least in part, and no complete response came. The app may have run

@@ -1,6 +1,6 @@
 //! The app channel: how the node calls the user's program, over HTTP or gRPC.
 //!
-//! Turns use [`AppChannel::call_if`], which reads whole bodies. Invocations use
+//! Turns use [`AppChannel::call_gated`], which reads whole bodies. Invocations use
 //! [`AppChannel::forward`], which streams them. Both share the concurrency limit, the app token and
 //! the health gate. An error says whether the request may have had an effect: [`Error::NotSent`]
 //! promises that no byte of it was written.

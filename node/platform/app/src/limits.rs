@@ -12,7 +12,7 @@ pub struct ChannelLimits {
     /// The largest head of a response over HTTP/2. A larger one may end all calls that share its
     /// connection.
     pub metadata: usize,
-    /// The largest body of a response to [`AppChannel::call_if`](super::AppChannel::call_if).
+    /// The largest body of a response to [`AppChannel::call_gated`](super::AppChannel::call_gated).
     pub body: u64,
     /// The largest message to an app that hosts actors over a stream. A message that the app
     /// refuses would end the stream.

@@ -13,7 +13,7 @@ use std::fmt::Write;
 use callboard_http::escaping::{PlusMeaning, UnescapeError, percent_decode};
 use callboard_policy::path_readings::decode_fully;
 
-use crate::path::{BadEscape, push_verbatim};
+use crate::path::{BadEscape, push_keeping_escapes};
 
 /// The method of an app.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl InvokedMethod {
                 check_characters(name.as_bytes())?;
                 let mut path = String::with_capacity(name.len() + 1);
                 let name = remove_dot_segments(name);
-                push_verbatim(&mut path, name.as_bytes());
+                push_keeping_escapes(&mut path, name.as_bytes());
                 let name = name.trim_start_matches('/').as_bytes().to_vec();
                 Self {
                     path,

@@ -119,7 +119,7 @@ pub fn push_method(path: &mut String, method: &str) {
 
 /// Appends a normalised method unchanged. Escapes in it stay, and a `%` that starts no escape gets
 /// one: it stands for itself.
-pub fn push_verbatim(path: &mut String, method: &[u8]) {
+pub fn push_keeping_escapes(path: &mut String, method: &[u8]) {
     for (index, byte) in method.iter().copied().enumerate() {
         if is_plain(byte) || starts_with_escape(&method[index..]) {
             path.push(byte as char);
@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn a_verbatim_method_keeps_escapes_and_a_lone_percent() {
         let mut path = String::new();
-        push_verbatim(&mut path, b"a%41/\"*\\ \xff%pu%");
+        push_keeping_escapes(&mut path, b"a%41/\"*\\ \xff%pu%");
         assert_eq!(path, "a%41/%22*%5C%20%FF%25pu%25");
     }
 }

@@ -68,7 +68,7 @@ impl AppShares {
 
 /// Returns the user whose share the node's own request takes: its actor type, or its kind, such as
 /// `job`.
-pub fn callback_user(uri: &Uri) -> &str {
+pub fn callback_share_name(uri: &Uri) -> &str {
     let path = uri.path();
     path.strip_prefix("/actors/")
         .unwrap_or(path)
@@ -79,7 +79,7 @@ pub fn callback_user(uri: &Uri) -> &str {
 
 /// Returns the user whose share an invocation takes: the calling app, or the ingress. Only nodes
 /// write this header.
-pub fn invocation_user(headers: &HeaderMap) -> &str {
+pub fn invocation_share_name(headers: &HeaderMap) -> &str {
     headers
         .get("dapr-caller-app-id")
         .and_then(|caller| caller.to_str().ok())
@@ -97,7 +97,7 @@ mod tests {
             ("/actors/Cat/b", "Cat"),
             ("/job/nap", "job"),
         ] {
-            assert_eq!(callback_user(&Uri::from_static(path)), user);
+            assert_eq!(callback_share_name(&Uri::from_static(path)), user);
         }
     }
 

@@ -24,7 +24,7 @@ const LOW_LIMIT_THRESHOLD: usize = 4_096;
 /// The maximum number of connections of a port, or to all servers together. They need memory, too.
 pub const MAX_CONNECTIONS: usize = 20_000;
 /// A store with so large a share keeps all its files open. They hold more than 100 GiB.
-const ALL_FILES: usize = 2_048;
+const UNLIMITED_STORE_FILES: usize = 2_048;
 
 static BUDGET: OnceLock<DescriptorBudget> = OnceLock::new();
 static INHERITED_LIMIT: OnceLock<u64> = OnceLock::new();
@@ -116,7 +116,7 @@ impl DescriptorBudget {
             to_targets: share(6),
             websockets: share(2).min(2_000),
             scripts: (limit / 32).min(512),
-            store: Some(limit / 8).filter(|files| *files < ALL_FILES),
+            store: Some(limit / 8).filter(|files| *files < UNLIMITED_STORE_FILES),
         }
     }
 }

@@ -77,7 +77,7 @@ impl Default for HeldMemory {
 
 impl HeldMemory {
     /// Creates an empty reservation for a body from which nothing has been read yet.
-    pub fn unread() -> Arc<Self> {
+    pub fn for_unread_body() -> Arc<Self> {
         Arc::default()
     }
 

@@ -10,7 +10,7 @@ mod permits;
 
 use std::net::{IpAddr, Ipv6Addr};
 
-pub use fair::{FairPermit, FairShares, RequestPermit, RequestShares, SHARE};
+pub use fair::{FairPermit, FairShares, RequestPermit, RequestShares, USER_SHARE_FACTOR};
 pub use permits::PermitShares;
 
 /// Returns the network whose addresses count as one client. A machine with IPv6 may use all

@@ -361,7 +361,7 @@ impl UdpSocket {
 pub fn is_local_address(address: IpAddr) -> bool {
     // The kernel chooses the address itself as the source. A UDP socket sends nothing when it
     // connects.
-    let source = || {
+    let source_address = || {
         let any: IpAddr = if address.is_ipv4() {
             Ipv4Addr::UNSPECIFIED.into()
         } else {
@@ -372,7 +372,8 @@ pub fn is_local_address(address: IpAddr) -> bool {
         socket.local_addr()
     };
 
-    address.is_loopback() || source().is_ok_and(|source| source.ip() == address)
+    address.is_loopback()
+        || source_address().is_ok_and(|source_address| source_address.ip() == address)
 }
 
 /// Makes a socket for one address family, so that an IPv6 socket does not take IPv4 traffic.

@@ -254,7 +254,7 @@ impl ConfigDocument {
     /// Computes the effective settings of each type.
     fn resolve(self) -> Result<HostedTypes, Error> {
         let mut warnings = ConfigWarnings::default();
-        let top = self
+        let top_level_config = self
             .settings
             .resolve_top_level(self.drain_rebalanced, &mut warnings)?;
 
@@ -262,7 +262,7 @@ impl ConfigDocument {
         for name in self.entities {
             match names::check_hosted_type(&name) {
                 Ok(()) => {
-                    types.insert(name.into(), top);
+                    types.insert(name.into(), top_level_config);
                 }
                 Err(error) => {
                     warnings.add(format!("an actor type of the app is not hosted: {error}"))

@@ -112,7 +112,7 @@ impl ReminderRequest {
             period: fields.string("period")?.unwrap_or_default(),
             ttl: fields.string("ttl")?.unwrap_or_default(),
             overwrite: fields.bool("overwrite")?.unwrap_or(true),
-            policy: policy_member(&fields)?,
+            policy: parse_failure_policy(&fields)?,
         })
     }
 
@@ -221,7 +221,7 @@ pub fn data_member(fields: &JsonFields<'_>) -> Option<Bytes> {
 
 /// Parses the Protobuf JSON of Dapr's `JobFailurePolicy`, under its own key or the one that
 /// Python's SDK sends.
-fn policy_member(fields: &JsonFields<'_>) -> Result<FailurePolicy, json::Error> {
+fn parse_failure_policy(fields: &JsonFields<'_>) -> Result<FailurePolicy, json::Error> {
     const SHAPE: &str = "{\"drop\":{}} or {\"constant\":{\"interval\":...,\"maxRetries\":...}}";
     let malformed = json::Error::Field {
         field: "failurePolicy",
@@ -340,24 +340,24 @@ impl ReminderView<'_> {
             quoted(self.actor_id),
             quoted(self.actor_type)
         );
-        let mut member = |name: &str, json: &str| {
+        let mut push_member = |name: &str, json: &str| {
             out.push_str(&format!(",\"{name}\":{json}"));
         };
 
         if let Some(data) = self.data.and_then(json_text) {
-            member("data", data);
+            push_member("data", data);
         }
         if !self.due_time.is_empty() {
-            member("dueTime", &quoted(self.due_time));
+            push_member("dueTime", &quoted(self.due_time));
         }
         if let Some(period) = self.period() {
-            member("period", &quoted(&period));
+            push_member("period", &quoted(&period));
         }
         if !self.ttl.is_empty() {
-            member("ttl", &quoted(self.ttl));
+            push_member("ttl", &quoted(self.ttl));
         }
         if self.policy != FailurePolicy::default() {
-            member("failurePolicy", &policy_json(self.policy).to_string());
+            push_member("failurePolicy", &policy_json(self.policy).to_string());
         }
 
         out.push('}');

@@ -21,7 +21,7 @@ use crate::path::{ApiVersion, RouteError};
 ///
 /// It is boxed, so that its code is compiled once, in its block, and the future of a request is not
 /// as large as the largest handler.
-pub type Handling<'a> = BoxFuture<'a, Response<Body>>;
+pub type HandlerFuture<'a> = BoxFuture<'a, Response<Body>>;
 
 /// One API of Dapr, such as actors or state, over HTTP and gRPC.
 ///
@@ -34,13 +34,13 @@ pub trait DaprApi: Send + Sync + 'static {
     type Method: DaprMethod;
 
     /// Handles an HTTP request.
-    fn serve_http(&self, route: Self::Route, request: Request<Body>) -> Handling<'_>;
+    fn serve_http(&self, route: Self::Route, request: Request<Body>) -> HandlerFuture<'_>;
 
     /// Handles a gRPC call whose request is a single message.
-    fn serve_grpc<'a>(&'a self, method: Self::Method, call: UnaryCall<'a>) -> Handling<'a>;
+    fn serve_grpc<'a>(&'a self, method: Self::Method, call: UnaryCall<'a>) -> HandlerFuture<'a>;
 
     /// Handles a gRPC call whose method [streams its requests](DaprMethod::streams_requests).
-    fn serve_stream(&self, _method: Self::Method, _messages: Body) -> Handling<'_> {
+    fn serve_stream(&self, _method: Self::Method, _messages: Body) -> HandlerFuture<'_> {
         wrong_call_type()
     }
 
@@ -173,7 +173,7 @@ pub struct UnaryCall<'a> {
 }
 
 /// Responds to a call that has reached the handler for the other call type, unary or streaming.
-pub fn wrong_call_type() -> Handling<'static> {
+pub fn wrong_call_type() -> HandlerFuture<'static> {
     let status = GrpcStatus::new(Code::Internal, "the method takes a stream of messages");
     Box::pin(std::future::ready(status.into_response()))
 }

@@ -3,4 +3,4 @@
 use http::header::HeaderName;
 
 /// The header that says when a value expires.
-pub const TTL_EXPIRES: HeaderName = HeaderName::from_static("metadata.ttlexpiretime");
+pub const TTL_EXPIRE_TIME: HeaderName = HeaderName::from_static("metadata.ttlexpiretime");

@@ -18,11 +18,11 @@ use http::{Request, Response};
 use crate::context::HandlerContext;
 
 /// The share of the compute pool that the requests of this node's app use.
-pub const API_USER: &str = "api";
+pub const API_COMPUTE_USER: &str = "api";
 
 /// The members whose values the node passes on without parsing them.
-const PAYLOADS: [&[u8]; 3] = [b"value", b"data", b"event"];
-/// The maximum number of JSON values in a body outside of [`PAYLOADS`].
+const PAYLOAD_MEMBERS: [&[u8]; 3] = [b"value", b"data", b"event"];
+/// The maximum number of JSON values in a body outside of [`PAYLOAD_MEMBERS`].
 const MAX_VALUES: u64 = 500_000;
 /// The memory that is charged for each parsed value.
 const VALUE_BYTES: u64 = 192;
@@ -44,7 +44,7 @@ pub enum ParsedPart {
 
 impl ParsedPart {
     /// Reserves the memory that parsing this part of `body` needs.
-    fn hold(self, body: &[u8], budget: &WorkBudget) -> Result<WorkMemory, OverBudget> {
+    fn reserve_memory(self, body: &[u8], budget: &WorkBudget) -> Result<WorkMemory, OverBudget> {
         match self {
             Self::Few => budget.hold(0),
             Self::Outline => {
@@ -83,7 +83,7 @@ pub async fn handle(
     }
 
     let response = begin_in_pool(node, move |budget| async move {
-        let _memory = parsed.hold(&body, &budget)?;
+        let _memory = parsed.reserve_memory(&body, &budget)?;
         Ok(handling.await)
     });
     response.await.unwrap_or_else(ApiError::into_response)
@@ -105,7 +105,7 @@ where
     let driven = node
         .tasks
         .compute()
-        .drive(API_USER, REQUEST_STEPS, |budget| {
+        .drive(API_COMPUTE_USER, REQUEST_STEPS, |budget| {
             Box::pin(async move {
                 budget.offload().await?;
                 work(budget).await
@@ -120,7 +120,7 @@ where
 /// # Errors
 ///
 /// The copies are too many or too large, or the node has no memory left for them.
-pub fn hold_copies<'a>(
+pub fn reserve_metadata_copies<'a>(
     metadata: impl ExactSizeIterator<Item = (&'a String, &'a String)>,
     items: usize,
 ) -> Result<Option<HeldMemory>, OverBudget> {
@@ -148,12 +148,12 @@ pub fn hold_copies<'a>(
     HeldMemory::for_tree(bytes + copies * VALUE_BYTES).map(Some)
 }
 
-/// Counts the values of a JSON text, without those inside of [`PAYLOADS`]. It does not check the
+/// Counts the values of a JSON text, without those inside of [`PAYLOAD_MEMBERS`]. It does not check the
 /// syntax.
 fn count_outline_values(text: &[u8]) -> u64 {
     let mut values = 1;
     // How many arrays and objects of a payload are open.
-    let mut depth = 0_usize;
+    let mut payload_depth = 0_usize;
     let mut follows_payload_name = false;
 
     let mut bytes = text.iter();
@@ -161,13 +161,13 @@ fn count_outline_values(text: &[u8]) -> u64 {
         match byte {
             b'"' => {
                 let string = take_json_string(&mut bytes);
-                follows_payload_name = PAYLOADS
+                follows_payload_name = PAYLOAD_MEMBERS
                     .iter()
                     .any(|name| name.eq_ignore_ascii_case(string));
             }
-            b'[' | b'{' if depth > 0 || follows_payload_name => depth += 1,
-            b']' | b'}' => depth = depth.saturating_sub(1),
-            b'[' | b'{' | b',' if depth == 0 => {
+            b'[' | b'{' if payload_depth > 0 || follows_payload_name => payload_depth += 1,
+            b']' | b'}' => payload_depth = payload_depth.saturating_sub(1),
+            b'[' | b'{' | b',' if payload_depth == 0 => {
                 values += 1;
                 follows_payload_name = false;
             }
@@ -207,7 +207,7 @@ mod tests {
                 .map(|at| (format!("{at}"), "x".repeat(length)))
                 .collect();
             assert_eq!(
-                hold_copies(metadata.iter(), items).is_ok(),
+                reserve_metadata_copies(metadata.iter(), items).is_ok(),
                 fits,
                 "{entries} {length} {items}"
             );

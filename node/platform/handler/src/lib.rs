@@ -46,7 +46,7 @@ pub mod texts;
 pub mod unary;
 
 pub use block::{
-    DaprApi, DaprMethod, DaprRoute, Handling, MethodLookup, UnaryCall, wrong_call_type,
+    DaprApi, DaprMethod, DaprRoute, HandlerFuture, MethodLookup, UnaryCall, wrong_call_type,
 };
 pub use class::{RequestClass, RequestPool};
 pub use context::{HandlerContext, NodePhase};

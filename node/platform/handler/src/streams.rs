@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_http::body;
 use callboard_http::body::Body;
-use callboard_http::grpc::status::GRPC;
+use callboard_http::grpc::status::GRPC_CONTENT_TYPE;
 use callboard_http::grpc::{Code, GrpcStatus, frame};
 use futures_util::{Stream, StreamExt};
 use http::Response;
@@ -78,7 +78,9 @@ where
         next,
         ended: false,
     }));
-    response.headers_mut().insert(CONTENT_TYPE, GRPC);
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response
 }
 

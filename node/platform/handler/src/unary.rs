@@ -6,7 +6,7 @@ use bytes::Bytes;
 use callboard_http::body::Body;
 use callboard_http::error::ApiError;
 use callboard_http::grpc::detail::{ErrorDetail, pack_any};
-use callboard_http::grpc::status::GRPC;
+use callboard_http::grpc::status::GRPC_CONTENT_TYPE;
 use callboard_http::grpc::{Code, GrpcStatus, frame};
 use callboard_proto::{Duration, rpc};
 use http::header::CONTENT_TYPE;
@@ -55,7 +55,9 @@ fn framed_response(framed: Bytes, metadata: HeaderMap) -> Response<Body> {
     let trailers = GrpcStatus::new(Code::Ok, "").into_trailers();
     let mut response = Response::new(Body::with_trailers(framed, trailers));
     *response.headers_mut() = metadata;
-    response.headers_mut().insert(CONTENT_TYPE, GRPC);
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response
 }
 

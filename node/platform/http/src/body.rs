@@ -111,7 +111,7 @@ enum BodyKind {
     },
     Channel(mpsc::Receiver<Result<Bytes, Error>>),
     /// The rest of a body in memory that ends with trailers.
-    Ending(Bytes, Box<HeaderMap>),
+    WithTrailers(Bytes, Box<HeaderMap>),
     Stream(BoxBody),
 }
 
@@ -152,7 +152,7 @@ impl Body {
 
     /// Creates a body in memory that ends with trailers.
     pub fn with_trailers(bytes: Bytes, trailers: HeaderMap) -> Self {
-        Self::from_kind(BodyKind::Ending(bytes, Box::new(trailers)))
+        Self::from_kind(BodyKind::WithTrailers(bytes, Box::new(trailers)))
     }
 
     /// Wraps the body of a request, of which at most `limit` bytes are read. `version` is that of
@@ -172,7 +172,7 @@ impl Body {
     /// Wraps the body of a request like [`Body::incoming`], with [`Body::counted`] memory. It
     /// counts until the second value is dropped, which should be when the request has its response.
     pub fn received(incoming: Incoming, version: Version, limit: u64) -> (Self, Arc<HeldMemory>) {
-        let memory = HeldMemory::unread();
+        let memory = HeldMemory::for_unread_body();
         let body = Self::incoming(incoming, version, limit).counted(memory.clone());
         (body, memory)
     }
@@ -202,7 +202,7 @@ impl Body {
             BodyKind::Empty => Some(0),
             BodyKind::Full(bytes) => Some(bytes.len() as u64),
             BodyKind::Incoming { incoming, .. } => incoming.size_hint().exact(),
-            BodyKind::Channel(_) | BodyKind::Ending(..) => None,
+            BodyKind::Channel(_) | BodyKind::WithTrailers(..) => None,
             BodyKind::Stream(body) => body.size_hint().exact(),
         }
     }
@@ -211,7 +211,7 @@ impl Body {
     pub fn length_in_memory(&self) -> Option<u64> {
         match &self.kind {
             BodyKind::Empty => Some(0),
-            BodyKind::Full(bytes) | BodyKind::Ending(bytes, _) => Some(bytes.len() as u64),
+            BodyKind::Full(bytes) | BodyKind::WithTrailers(bytes, _) => Some(bytes.len() as u64),
             BodyKind::Incoming { .. } | BodyKind::Channel(_) | BodyKind::Stream(_) => None,
         }
     }
@@ -228,7 +228,7 @@ impl Body {
             BodyKind::Empty
             | BodyKind::Full(_)
             | BodyKind::Channel(_)
-            | BodyKind::Ending(..)
+            | BodyKind::WithTrailers(..)
             | BodyKind::Stream(_) => false,
         }
     }
@@ -248,7 +248,7 @@ impl Body {
             BodyKind::Full(bytes) => Some(bytes),
             BodyKind::Incoming { .. }
             | BodyKind::Channel(_)
-            | BodyKind::Ending(..)
+            | BodyKind::WithTrailers(..)
             | BodyKind::Stream(_) => None,
         }
     }
@@ -266,7 +266,7 @@ impl Body {
             BodyKind::Full(_) => return Err(Error::TooLarge),
             BodyKind::Incoming { .. }
             | BodyKind::Channel(_)
-            | BodyKind::Ending(..)
+            | BodyKind::WithTrailers(..)
             | BodyKind::Stream(_) => {}
         }
 
@@ -326,7 +326,7 @@ impl Body {
             return Ok(first);
         };
 
-        let expected = self.size_hint().lower().min(limit).min(MAX_RESERVE);
+        let expected = self.size_hint().lower().min(limit).min(MAX_PREALLOCATION);
         let mut whole = BytesMut::with_capacity(first.len() + next.len() + expected as usize);
         whole.extend_from_slice(&first);
         loop {
@@ -445,7 +445,7 @@ impl CollectPace {
 }
 
 /// The most memory that is reserved because of a declared length, which may be false.
-const MAX_RESERVE: u64 = 1 << 20;
+const MAX_PREALLOCATION: u64 = 1 << 20;
 
 impl HttpBody for Body {
     type Data = Bytes;
@@ -488,10 +488,10 @@ impl HttpBody for Body {
             BodyKind::Channel(receiver) => receiver
                 .poll_recv(cx)
                 .map(|chunk| chunk.map(|chunk| chunk.map(Frame::data))),
-            BodyKind::Ending(bytes, _) if !bytes.is_empty() => {
+            BodyKind::WithTrailers(bytes, _) if !bytes.is_empty() => {
                 Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes)))))
             }
-            BodyKind::Ending(_, trailers) => {
+            BodyKind::WithTrailers(_, trailers) => {
                 let trailers = std::mem::take(&mut **trailers);
                 self.kind = BodyKind::Empty;
                 Poll::Ready(Some(Ok(Frame::trailers(trailers))))
@@ -503,7 +503,7 @@ impl HttpBody for Body {
     fn is_end_stream(&self) -> bool {
         match &self.kind {
             BodyKind::Empty => true,
-            BodyKind::Full(_) | BodyKind::Channel(_) | BodyKind::Ending(..) => false,
+            BodyKind::Full(_) | BodyKind::Channel(_) | BodyKind::WithTrailers(..) => false,
             BodyKind::Incoming { incoming, .. } => incoming.is_end_stream(),
             BodyKind::Stream(body) => body.is_end_stream(),
         }
@@ -514,7 +514,7 @@ impl HttpBody for Body {
             BodyKind::Empty => SizeHint::with_exact(0),
             BodyKind::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             BodyKind::Incoming { incoming, .. } => incoming.size_hint(),
-            BodyKind::Channel(_) | BodyKind::Ending(..) => SizeHint::default(),
+            BodyKind::Channel(_) | BodyKind::WithTrailers(..) => SizeHint::default(),
             BodyKind::Stream(body) => body.size_hint(),
         }
     }
@@ -539,7 +539,7 @@ impl std::fmt::Debug for Body {
             BodyKind::Full(_) => "Full",
             BodyKind::Incoming { .. } => "Incoming",
             BodyKind::Channel(_) => "Channel",
-            BodyKind::Ending(..) => "Ending",
+            BodyKind::WithTrailers(..) => "Ending",
             BodyKind::Stream(_) => "Stream",
         };
         write!(f, "Body::{kind}")

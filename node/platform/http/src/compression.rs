@@ -70,7 +70,7 @@ pub enum DecodeError {
 
 /// Decompresses a body to at most `limit` bytes, and removes `Content-Encoding`.
 ///
-/// `hold` is called with the size of each decompressed chunk before it is appended to the result.
+/// `reserve_memory` is called with the size of each decompressed chunk before it is appended to the result.
 ///
 /// # Errors
 ///
@@ -79,7 +79,7 @@ pub fn decode(
     headers: &mut HeaderMap,
     body: Bytes,
     limit: u64,
-    hold: impl FnMut(u64) -> Result<(), OverBudget>,
+    reserve_memory: impl FnMut(u64) -> Result<(), OverBudget>,
 ) -> Result<Bytes, DecodeError> {
     let values = headers
         .get_all(CONTENT_ENCODING)
@@ -95,8 +95,8 @@ pub fn decode(
     let decoded = match codings[..] {
         _ if body.is_empty() => return Ok(body),
         [] => return Ok(body),
-        [b"gzip" | b"x-gzip"] => read_limited(MultiGzDecoder::new(&*body), limit, hold)?,
-        [b"deflate"] => read_limited(ZlibDecoder::new(&*body), limit, hold)?,
+        [b"gzip" | b"x-gzip"] => read_limited(MultiGzDecoder::new(&*body), limit, reserve_memory)?,
+        [b"deflate"] => read_limited(ZlibDecoder::new(&*body), limit, reserve_memory)?,
         _ => return Err(DecodeError::Unsupported),
     };
     headers.remove(CONTENT_ENCODING);
@@ -106,7 +106,7 @@ pub fn decode(
 fn read_limited(
     mut decoder: impl Read,
     limit: u64,
-    mut hold: impl FnMut(u64) -> Result<(), OverBudget>,
+    mut reserve_memory: impl FnMut(u64) -> Result<(), OverBudget>,
 ) -> Result<Vec<u8>, DecodeError> {
     let mut decoded = Vec::new();
     let mut chunk = Vec::new();
@@ -123,7 +123,7 @@ fn read_limited(
             return Err(DecodeError::TooLarge);
         }
 
-        hold(chunk.len() as u64)?;
+        reserve_memory(chunk.len() as u64)?;
         decoded.append(&mut chunk);
     }
 }

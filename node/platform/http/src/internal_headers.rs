@@ -22,10 +22,10 @@ pub const PROXIED: HeaderName = HeaderName::from_static("callboard-proxied");
 pub const FAIL_FAST: HeaderName = HeaderName::from_static("callboard-at-once");
 
 /// Marks a call whose ingress route has opened this path of the app, even if it is a callback.
-pub const OPENED: HeaderName = HeaderName::from_static("callboard-opened");
+pub const CALLBACK_ALLOWED: HeaderName = HeaderName::from_static("callboard-opened");
 
 /// Marks an actor call from the ingress, which must not reach the methods that receive events.
-pub const CLOSED: HeaderName = HeaderName::from_static("callboard-closed");
+pub const EVENT_METHODS_DENIED: HeaderName = HeaderName::from_static("callboard-closed");
 
 /// The idempotency key of an actor call or a publish. A caller sends it to its node, and no app
 /// gets it.
@@ -70,8 +70,8 @@ pub fn strip(headers: &mut HeaderMap) {
         STATUS,
         PROXIED,
         FAIL_FAST,
-        OPENED,
-        CLOSED,
+        CALLBACK_ALLOWED,
+        EVENT_METHODS_DENIED,
         IDEMPOTENCY_KEY,
     ] {
         headers.remove(name);

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use callboard_base::shares::FairPermit;
 use tokio::sync::Notify;
 
-/// Counts open connections or requests, up to a limit. Each one holds an [`OpenCount`] until it
+/// Counts open connections or requests, up to a limit. Each one holds an [`OpenGuard`] until it
 /// ends.
 #[derive(Debug)]
 pub struct OpenCounter {
@@ -17,7 +17,7 @@ pub struct OpenCounter {
 
 /// One open connection or request. Dropping it lowers the count.
 #[derive(Debug)]
-pub struct OpenCount {
+pub struct OpenGuard {
     counter: Arc<OpenCounter>,
     _permit: Option<Box<FairPermit>>,
 }
@@ -33,9 +33,9 @@ impl OpenCounter {
     }
 
     /// Increments the count. Returns `None` if the limit is reached.
-    pub fn try_acquire(self: &Arc<Self>) -> Option<OpenCount> {
+    pub fn try_acquire(self: &Arc<Self>) -> Option<OpenGuard> {
         if self.open.fetch_add(1, Ordering::AcqRel) < self.limit {
-            return Some(OpenCount {
+            return Some(OpenGuard {
                 counter: self.clone(),
                 _permit: None,
             });
@@ -70,7 +70,7 @@ impl OpenCounter {
     }
 }
 
-impl OpenCount {
+impl OpenGuard {
     /// Attaches a permit of another limit, which is released when this value is dropped.
     #[must_use]
     pub fn holding(mut self, permit: FairPermit) -> Self {
@@ -79,7 +79,7 @@ impl OpenCount {
     }
 }
 
-impl Drop for OpenCount {
+impl Drop for OpenGuard {
     fn drop(&mut self) {
         self.counter.release();
     }

@@ -52,7 +52,7 @@ use self::shared::ServerShared;
 pub use self::stream::ConnectionTransport;
 use self::stream::{AcceptConnections, ServerStream};
 use self::tls::{OptionalTlsListener, TlsListener};
-pub use super::open_count::{OpenCount, OpenCounter};
+pub use super::open_count::{OpenCounter, OpenGuard};
 
 /// Serves any number of listeners; clones share the connections.
 #[derive(Clone)]
@@ -68,7 +68,7 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay after a failed accept. Its usual cause is a lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
+const REFUSAL_RESPONSE: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
     content-type: application/json\r\n\
     retry-after: 1\r\n\
     connection: close\r\n\
@@ -289,7 +289,7 @@ impl ServerShared {
             match listener.next().await {
                 Ok((stream, client)) => {
                     let slot = self.table.admit(client.ip()).await;
-                    self.on_connection(Box::new(stream), slot, handler.connected(client));
+                    self.on_connection(Box::new(stream), slot, handler.for_client(client));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
@@ -324,11 +324,11 @@ impl ServerShared {
 
 /// Responds that there are too many connections. Reads first, because closing a socket with unread
 /// data would discard the response.
-async fn refuse(mut stream: Box<dyn ServerStream>, _count_guard: OpenCount) {
+async fn refuse(mut stream: Box<dyn ServerStream>, _count_guard: OpenGuard) {
     let respond = async {
         let mut request = [0; 4096];
         let _read = stream.read(&mut request).await?;
-        stream.write_all(REFUSAL).await?;
+        stream.write_all(REFUSAL_RESPONSE).await?;
         stream.shutdown().await
     };
     // The connection is closed in any case.

@@ -29,7 +29,7 @@ const CONTAINER_HOST_NAMES: [&str; 4] = [
 
 /// Whether a page of another site may link to the requested resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LinkUse {
+pub enum CrossSiteLinks {
     /// The request is read-only.
     Allowed,
     /// The request may have an effect, even if the page cannot read the response.
@@ -78,11 +78,16 @@ impl SiteRules {
     }
 
     /// Returns the reason for refusing the request, or `None` if it is allowed.
-    pub fn refusal(&self, client: IpAddr, head: &Parts, link: LinkUse) -> Option<SiteRefusal> {
+    pub fn refusal(
+        &self,
+        client: IpAddr,
+        head: &Parts,
+        link: CrossSiteLinks,
+    ) -> Option<SiteRefusal> {
         let headers = &head.headers;
         let is_preflight =
             head.method == Method::OPTIONS && headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
-        if is_preflight && link == LinkUse::Allowed {
+        if is_preflight && link == CrossSiteLinks::Allowed {
             // The node's own CORS rules handle this preflight request. A preflight request for an
             // app is checked below, because the app would handle it, and might allow every page.
             return None;
@@ -115,7 +120,7 @@ impl SiteRules {
             }
         } else if site == Some("cross-site") {
             // If the user follows a link, the other site cannot read the response.
-            let is_link = link == LinkUse::Allowed
+            let is_link = link == CrossSiteLinks::Allowed
                 && head.method == Method::GET
                 && header("sec-fetch-dest") == Some("document")
                 && header("sec-fetch-user") == Some("?1");
@@ -239,14 +244,14 @@ mod tests {
     use super::*;
 
     fn refused(rules: &SiteRules, method: &str, headers: &[(&str, &str)]) -> bool {
-        refusal(rules, method, headers, LinkUse::Allowed).is_some()
+        refusal(rules, method, headers, CrossSiteLinks::Allowed).is_some()
     }
 
     fn refusal(
         rules: &SiteRules,
         method: &str,
         headers: &[(&str, &str)],
-        link: LinkUse,
+        link: CrossSiteLinks,
     ) -> Option<SiteRefusal> {
         let mut request = Request::builder().method(method).uri("/v1.0/state/s");
         for (name, value) in headers {
@@ -384,8 +389,9 @@ mod tests {
             ("origin", "https://evil.example"),
             ("access-control-request-method", "POST"),
         ];
-        let of_app =
-            |rules: &SiteRules| refusal(rules, "OPTIONS", &preflight, LinkUse::Refused).is_some();
+        let of_app = |rules: &SiteRules| {
+            refusal(rules, "OPTIONS", &preflight, CrossSiteLinks::Refused).is_some()
+        };
         assert!(of_app(&usual) && of_app(&allowing) && !refused(&usual, "OPTIONS", &preflight));
         let allows_files = SiteRules::new(&["null".to_owned()], &[], vec![3_500]);
         assert!(!refused(

@@ -35,7 +35,7 @@ const MAX_BAGGAGE_MEMBER_BYTES: usize = 4_096;
 pub const RESERVED_HEADERS: usize = 64;
 /// The length of the binary form in bytes.
 const BINARY_LEN: usize = 29;
-const DIGITS: &[u8; 16] = b"0123456789abcdef";
+const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
 
 /// A span of a trace, as in the header `traceparent`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl SpanContext {
     }
 
     /// Creates a child span for a turn, with a different mark.
-    pub fn turn(self, random: u64) -> Self {
+    pub fn child_for_turn(self, random: u64) -> Self {
         let turn = Self {
             span: random | 1,
             ..self
@@ -107,7 +107,7 @@ impl SpanContext {
 
         for (digits, number) in fields {
             for (position, digit) in text[digits].iter_mut().rev().enumerate() {
-                *digit = DIGITS[(number >> (4 * position)) as usize & 15];
+                *digit = HEX_DIGITS[(number >> (4 * position)) as usize & 15];
             }
         }
         HeaderValue::from_bytes(&text).unwrap_or_else(|_| HeaderValue::from_static(""))
@@ -126,7 +126,7 @@ pub fn mark_turn(
         Some(recorded) if taken.is_none_or(|taken| taken.mark() != recorded.mark()) => {
             return recorded;
         }
-        Some(parent) => parent.turn(random()),
+        Some(parent) => parent.child_for_turn(random()),
         None => {
             let fresh = || (u128::from(random()) << 64) | u128::from(random());
             let trace = fresh().max(1);
@@ -285,8 +285,8 @@ fn parse_hex(digits: &[u8]) -> Option<u64> {
     static VALUES: [u8; 256] = {
         let mut values = [u8::MAX; 256];
         let mut value = 0;
-        while value < DIGITS.len() {
-            values[DIGITS[value] as usize] = value as u8;
+        while value < HEX_DIGITS.len() {
+            values[HEX_DIGITS[value] as usize] = value as u8;
             value += 1;
         }
         values
@@ -490,7 +490,7 @@ mod tests {
                 is_sampled: false,
             };
             for random in [0, span, !span] {
-                let (child, turn) = (parent.child(random), parent.turn(random));
+                let (child, turn) = (parent.child(random), parent.child_for_turn(random));
                 assert!(
                     child.mark() == parent.mark() && child.span != span && child.span != 0,
                     "{child:?}"

@@ -28,7 +28,7 @@ use super::body::{self, Body};
 use super::client::egress;
 use super::client::http1::SendError;
 use super::client::net::{ClientStream, ServerAddress};
-use super::open_count::{OpenCount, OpenCounter};
+use super::open_count::{OpenCounter, OpenGuard};
 use super::tunnel_mark::TunnelMark;
 pub use super::tunnel_mark::is_tunnel;
 
@@ -41,7 +41,8 @@ const CHUNK_BYTES: usize = 8 << 10;
 const LINGER: Duration = Duration::from_secs(5);
 
 /// The websockets of this process's own clients.
-static OPEN: LazyLock<Arc<OpenCounter>> = LazyLock::new(|| OpenCounter::new(usize::MAX));
+static CLIENT_WEBSOCKETS: LazyLock<Arc<OpenCounter>> =
+    LazyLock::new(|| OpenCounter::new(usize::MAX));
 /// The limit for all websockets that pass through this process. Each has a connection to its server
 /// or to another node.
 static PERMITS: LazyLock<Arc<FairShares>> =
@@ -71,7 +72,7 @@ pub fn admit(entry: TunnelEntry, user: &str) -> Result<FairPermit, TooManyWebsoc
 
 /// Resolves when no client of this process has a websocket open.
 pub async fn all_ended() {
-    OPEN.wait_for_zero().await;
+    CLIENT_WEBSOCKETS.wait_for_zero().await;
 }
 
 /// Too many websockets are open.
@@ -95,7 +96,7 @@ pub fn add_upgrade_headers(headers: &mut HeaderMap) {
 /// The client's side of a websocket.
 pub struct ClientTunnel {
     to_server: mpsc::Sender<Result<Bytes, body::Error>>,
-    count_guard: OpenCount,
+    count_guard: OpenGuard,
 }
 
 impl ClientTunnel {
@@ -109,7 +110,7 @@ impl ClientTunnel {
         entry: TunnelEntry,
         user: &str,
     ) -> Result<Self, TooManyWebsockets> {
-        let count_guard = OPEN
+        let count_guard = CLIENT_WEBSOCKETS
             .try_acquire()
             .ok_or(TooManyWebsockets)?
             .holding(admit(entry, user)?);
@@ -214,7 +215,7 @@ fn spawn_relay(
     connection: OnUpgrade,
     read_sink: mpsc::Sender<Result<Bytes, body::Error>>,
     write_source: Body,
-    count_guard: Option<OpenCount>,
+    count_guard: Option<OpenGuard>,
     tasks: &Tasks,
 ) {
     let stopping = tasks.clone();

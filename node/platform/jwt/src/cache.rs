@@ -60,7 +60,7 @@ impl KeyCache {
         now: impl Fn() -> Instant,
         fetch: impl FnOnce() -> F,
     ) -> Option<Arc<[WebKey]>> {
-        let permit = if self.has_key(id, self.refresh_after, now()) {
+        let fetch_lock = if self.has_key(id, self.refresh_after, now()) {
             None
         } else if self.has_key(id, Self::MAX_AGE, now()) {
             // Only one request waits. The others use the old keys.
@@ -69,7 +69,7 @@ impl KeyCache {
             Some(self.last_fetch.lock().await)
         };
 
-        if let Some(mut last_fetch) = permit
+        if let Some(mut last_fetch) = fetch_lock
             && last_fetch
                 .is_none_or(|ended| now().saturating_since(ended) >= Self::MIN_FETCH_INTERVAL)
         {

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use crate::keys::WebKey;
 
-const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01];
-const P256: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
-const P384: &[u8] = &[0x2b, 0x81, 0x04, 0x00, 0x22];
-const ED25519: &[u8] = &[0x2b, 0x65, 0x70];
+const RSA_OID: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01];
+const P256_OID: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
+const P384_OID: &[u8] = &[0x2b, 0x81, 0x04, 0x00, 0x22];
+const ED25519_OID: &[u8] = &[0x2b, 0x65, 0x70];
 /// The tags of the optional fields `[0]` and `[1]`.
 const FIELD_0: u8 = 0xa0;
 const FIELD_1: u8 = 0xa1;
@@ -48,7 +48,7 @@ pub fn public_key(text: &str) -> Option<WebKey> {
 }
 
 /// Returns the private scalar and the public point of an `EC PRIVATE KEY`.
-pub fn curve_pair(der: &[u8]) -> Option<(&[u8], &[u8])> {
+pub fn parse_ec_key_pair(der: &[u8]) -> Option<(&[u8], &[u8])> {
     let fields = first_content(der)?;
     let (_, public) = der_values(fields).find(|(tag, _)| *tag == FIELD_1)?;
     Some((
@@ -68,10 +68,10 @@ fn key_info_to_jwk(info: &[u8]) -> Option<Value> {
     };
 
     der_values(first_content(info)?).find_map(|(_, id)| match id {
-        RSA => rsa_to_jwk(key),
-        P256 => curve_to_jwk("P-256"),
-        P384 => curve_to_jwk("P-384"),
-        ED25519 => Some(json!({"kty": "OKP", "crv": "Ed25519", "x": base64url(key)})),
+        RSA_OID => rsa_to_jwk(key),
+        P256_OID => curve_to_jwk("P-256"),
+        P384_OID => curve_to_jwk("P-384"),
+        ED25519_OID => Some(json!({"kty": "OKP", "crv": "Ed25519", "x": base64url(key)})),
         _ => None,
     })
 }

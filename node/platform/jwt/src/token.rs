@@ -56,7 +56,7 @@ pub enum TokenError {
     NoAlgorithm,
     /// The token is not for this kind of key.
     #[error("token algorithm ({actual}) differs from expected ({expected})")]
-    OtherAlgorithm {
+    WrongAlgorithm {
         /// The algorithm that the caller expects.
         expected: String,
         /// The algorithm in the token's header.
@@ -102,7 +102,7 @@ pub struct SignedToken<'a, H = TokenFields, C = TokenFields> {
     /// The second part. Do not trust it before the signature is checked.
     pub claims: C,
     /// The first two parts, as they were sent.
-    signed: &'a [u8],
+    signing_input: &'a [u8],
     /// The decoded signature, or `None` if it is not valid Base64.
     signature: Option<Vec<u8>>,
 }
@@ -125,7 +125,7 @@ impl<'a, H: DeserializeOwned, C: DeserializeOwned> SignedToken<'a, H, C> {
                 .map_err(|error| TokenError::Header(error.to_string()))?,
             claims: parse_json(&decode_part(claims)?)
                 .map_err(|error| TokenError::Claims(error.to_string()))?,
-            signed: signed.as_bytes(),
+            signing_input: signed.as_bytes(),
             signature: decode_part(signature).ok(),
         })
     }
@@ -133,7 +133,7 @@ impl<'a, H: DeserializeOwned, C: DeserializeOwned> SignedToken<'a, H, C> {
     /// Checks the signature, but not the claims. The key must fit the algorithm, so `none` and
     /// `HS256` never pass.
     pub fn is_signed_by(&self, algorithm: &str, key: &WebKey) -> bool {
-        key.verifies(algorithm, self.signed, self.signature())
+        key.verifies(algorithm, self.signing_input, self.signature())
     }
 
     fn signature(&self) -> &[u8] {
@@ -200,7 +200,7 @@ impl<'a> SignedToken<'a> {
         check_algorithm(algorithm, self.algorithm()?)?;
 
         let is_signed = match secret_key(algorithm, key)? {
-            Some(secret) => hmac::verify(&secret, self.signed, self.signature()).is_ok(),
+            Some(secret) => hmac::verify(&secret, self.signing_input, self.signature()).is_ok(),
             None => {
                 let public = pem::public_key(&String::from_utf8_lossy(key))
                     .ok_or(TokenError::UnreadableKey)?;
@@ -247,7 +247,7 @@ impl Hs512Secret {
         if token.signature().len() != SHA512_OUTPUT_LEN {
             return Err(TokenError::SignatureLength(token.signature().len()));
         }
-        hmac::verify(&self.0, token.signed, token.signature())
+        hmac::verify(&self.0, token.signing_input, token.signature())
             .map_err(|_| TokenError::Signature)?;
         Ok(token.claims)
     }
@@ -286,7 +286,7 @@ fn signing_input(header: &Value, claims: &Value) -> String {
 
 fn check_algorithm(expected: &str, actual: &str) -> Result<(), TokenError> {
     if actual != expected {
-        return Err(TokenError::OtherAlgorithm {
+        return Err(TokenError::WrongAlgorithm {
             expected: expected.to_owned(),
             actual: actual.to_owned(),
         });
@@ -334,7 +334,7 @@ fn sign_with_pair(algorithm: &str, key: &str, message: &[u8]) -> Result<Vec<u8>,
     };
 
     let sign_ecdsa = |kind: &'static EcdsaSigningAlgorithm| -> Result<Vec<u8>, TokenError> {
-        let pair = match pem::curve_pair(&der).filter(|_| !is_pkcs8) {
+        let pair = match pem::parse_ec_key_pair(&der).filter(|_| !is_pkcs8) {
             Some((private, public)) => {
                 EcdsaKeyPair::from_private_key_and_public_key(kind, private, public, &random)
             }

@@ -17,7 +17,7 @@ use crate::discovery;
 
 /// The parent of all app directories. It cannot collide with a node or a cluster, whose names have
 /// no `@`.
-const HOSTS: &str = "@hosts";
+const HOSTS_DIR: &str = "@hosts";
 
 /// Whether a node has run with a directory before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,7 +63,7 @@ pub fn hold(choice: &DataDirChoice, config: &Config) -> io::Result<Option<HeldAp
         .map_or_else(|| app.address.clone(), |address| address.ip().to_string());
     let name = format!("{:.100}-{:.100}-{}", config.app_id, address, app.port);
     let path = parent
-        .join(HOSTS)
+        .join(HOSTS_DIR)
         .join(name.replace(|c: char| c == '/' || !c.is_ascii_graphic(), "_"));
 
     private_dir::create(&path)?;

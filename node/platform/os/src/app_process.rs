@@ -34,7 +34,7 @@ use super::listeners::BoundPorts;
 use super::supervisor;
 
 /// Prefix of each output line of the app under the name `dapr`.
-pub const PREFIX: &str = "== APP == ";
+pub const DAPR_OUTPUT_PREFIX: &str = "== APP == ";
 /// Longer lines are copied in pieces of this size.
 const MAX_LINE: u64 = 64 << 10;
 /// The environment variable of a node that holds the variables for its app, as a JSON object. They
@@ -417,7 +417,7 @@ fn pump(from: File, lines: &LineOutput, token: TaskTrackerToken) -> io::Result<(
 fn pump_lines<W: Write>(
     mut from: impl BufRead,
     prefix: Option<&str>,
-    mut to: impl FnMut() -> W,
+    mut console: impl FnMut() -> W,
     mut file: Option<impl Write>,
 ) -> io::Result<()> {
     let mut line = Vec::with_capacity(256);
@@ -433,15 +433,15 @@ fn pump_lines<W: Write>(
         let _ = file.as_mut().map(|file| file.write_all(&line));
 
         let Some(prefix) = prefix else { continue };
-        let mut to = to();
+        let mut console = console();
         let prefix_result = if at_line_start {
-            to.write_all(prefix.as_bytes())
+            console.write_all(prefix.as_bytes())
         } else {
             Ok(())
         };
         let _ = prefix_result
-            .and_then(|()| to.write_all(&line))
-            .and_then(|()| to.flush());
+            .and_then(|()| console.write_all(&line))
+            .and_then(|()| console.flush());
         at_line_start = line.ends_with(b"\n");
     }
 }
@@ -526,7 +526,7 @@ mod tests {
         let mut file = Vec::new();
         pump_lines(
             text.as_bytes(),
-            Some(PREFIX),
+            Some(DAPR_OUTPUT_PREFIX),
             || Shared(Arc::clone(&out)),
             Some(&mut file),
         )
@@ -534,7 +534,9 @@ mod tests {
         let written = String::from_utf8(out.lock().unwrap().clone()).unwrap();
         assert_eq!(
             written,
-            format!("{PREFIX}one\n{PREFIX}{long}\n{PREFIX}last")
+            format!(
+                "{DAPR_OUTPUT_PREFIX}one\n{DAPR_OUTPUT_PREFIX}{long}\n{DAPR_OUTPUT_PREFIX}last"
+            )
         );
         assert_eq!(
             String::from_utf8(file).unwrap(),

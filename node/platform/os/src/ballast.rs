@@ -18,9 +18,9 @@ use std::path::Path;
 use callboard_storage::DiskPlan;
 use rustix::fs::FallocateFlags;
 
-use super::disk_space::free_bytes;
+use super::disk_space::free_and_total_bytes;
 
-const FILE: &str = "emergency-ballast";
+const BALLAST_FILE: &str = "emergency-ballast";
 /// The minimum size of the ballast, which is enough for the small files written at startup.
 const MIN_BYTES: u64 = 2 << 20;
 /// The loss of free space between two checks which shows that another program is filling the disk.
@@ -37,7 +37,7 @@ pub struct BallastFacts {
     /// The size of the store's files.
     pub store: u64,
     /// The space that the next compactions need beyond the reserve.
-    pub debt: u64,
+    pub compaction_debt: u64,
     /// The free space on the disk.
     pub free: u64,
     /// The free space at the previous check.
@@ -52,7 +52,7 @@ impl BallastFacts {
             plan,
             held,
             store,
-            debt,
+            compaction_debt: debt,
             free,
             free_before,
         } = self;
@@ -74,7 +74,7 @@ impl BallastFacts {
 /// Returns the bytes allocated to the ballast in this data directory. In a copied directory the
 /// file may be sparse.
 pub fn allocated_bytes(dir: &Path) -> u64 {
-    std::fs::metadata(dir.join(FILE))
+    std::fs::metadata(dir.join(BALLAST_FILE))
         .map_or(0, |file| file.len().min(file.blocks().saturating_mul(512)))
 }
 
@@ -89,7 +89,7 @@ pub fn resize(dir: &Path, bytes: u64) -> io::Result<()> {
         .create(true)
         .truncate(false)
         .mode(0o600)
-        .open(dir.join(FILE))?;
+        .open(dir.join(BALLAST_FILE))?;
 
     if bytes <= allocated_bytes(dir) {
         tracing::warn!(
@@ -114,7 +114,7 @@ pub fn resize(dir: &Path, bytes: u64) -> io::Result<()> {
 pub(super) fn release_if_full(dir: &Path) {
     let held = allocated_bytes(dir);
     let is_full = |(free, size)| free < held.saturating_mul(4).min(DiskPlan::new(size).ballast());
-    if free_bytes(dir).is_some_and(is_full)
+    if free_and_total_bytes(dir).is_some_and(is_full)
         && let Err(error) = resize(dir, 0)
     {
         tracing::warn!(%error, "cannot shrink the ballast");
@@ -145,7 +145,7 @@ mod tests {
                 plan: DiskPlan::new(1 << 30),
                 held,
                 store,
-                debt: 0,
+                compaction_debt: 0,
                 free,
                 free_before,
             }

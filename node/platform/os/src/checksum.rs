@@ -41,7 +41,7 @@ fn checksum(line: &str) -> String {
 /// # Errors
 ///
 /// The line has changed since it was written.
-pub fn open(sealed: &str) -> io::Result<&str> {
+pub fn unseal(sealed: &str) -> io::Result<&str> {
     match sealed.rsplit_once(' ') {
         Some((line, end)) if checksum(line) == end => Ok(line),
         Some(_) | None => Err(CorruptFile::checksum_mismatch()),
@@ -56,7 +56,7 @@ pub fn seal_bytes(mut bytes: Vec<u8>) -> Vec<u8> {
 }
 
 /// Verifies sealed bytes and returns them without their checksum, or `None` if they are corrupt.
-pub fn open_bytes(sealed: &[u8]) -> Option<&[u8]> {
+pub fn unseal_bytes(sealed: &[u8]) -> Option<&[u8]> {
     let (bytes, checksum) = sealed.split_last_chunk()?;
     (crc32c::crc32c(bytes).to_be_bytes() == *checksum).then_some(bytes)
 }
@@ -68,8 +68,11 @@ mod tests {
     #[test]
     fn changed_bytes_are_noticed() {
         let sealed = seal_bytes(b"handed".to_vec());
-        assert_eq!(open_bytes(&sealed), Some(&b"handed"[..]));
-        assert_eq!((open_bytes(&sealed[1..]), open_bytes(b"")), (None, None));
+        assert_eq!(unseal_bytes(&sealed), Some(&b"handed"[..]));
+        assert_eq!(
+            (unseal_bytes(&sealed[1..]), unseal_bytes(b"")),
+            (None, None)
+        );
     }
 
     #[test]
@@ -82,13 +85,13 @@ mod tests {
     #[test]
     fn a_changed_line_is_noticed() {
         let sealed = seal("making 12");
-        assert_eq!(open(&sealed).unwrap(), "making 12");
-        assert!(open("making 12").is_err(), "the checksum is missing");
+        assert_eq!(unseal(&sealed).unwrap(), "making 12");
+        assert!(unseal("making 12").is_err(), "the checksum is missing");
         for (at, bit) in (0..sealed.len()).flat_map(|at| (0..7).map(move |bit| (at, bit))) {
             let mut changed = sealed.clone().into_bytes();
             changed[at] ^= 1 << bit;
             assert!(
-                open(std::str::from_utf8(&changed).unwrap()).is_err(),
+                unseal(std::str::from_utf8(&changed).unwrap()).is_err(),
                 "bit {bit} of byte {at}"
             );
         }

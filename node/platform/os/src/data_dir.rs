@@ -41,12 +41,12 @@ use callboard_storage::StateDb;
 use callboard_types::GroupId;
 use rustix::fs::Access;
 
-use self::cluster_file::{CLUSTER, ensure_cluster, verify_cluster};
+use self::cluster_file::{CLUSTER_FILE, ensure_cluster, verify_cluster};
 pub use self::error::Error;
 use self::error::MAX_SAME_NAME;
 use self::holder::{DRAINING, read_holder, write_holder};
 pub use self::holder::{DataDirHolder, find_holder, is_in_use, mark_draining};
-pub use super::dir_lock::{LOCK, lock_if_free};
+pub use super::dir_lock::{LOCK_FILE, lock_if_free};
 use super::env::ProcessEnv;
 use super::{ballast, temporary_data};
 use crate::discovery;
@@ -57,8 +57,8 @@ const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long to wait for a lock whose process drains.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Directories beside those of nodes. Names of nodes have no `@`.
-const SHARED: &str = "@shared";
-const APPS: &str = "@apps";
+const SHARED_DIR: &str = "@shared";
+const APPS_DIR: &str = "@apps";
 /// The subdirectory of the shared store that is the data directory of the node that runs it.
 pub const DATA: &str = "data";
 /// The file in the shared store's data directory that holds the cluster's id. It is written when
@@ -124,8 +124,8 @@ impl DataDirChoice {
             | Self::Shared { directory, name } => {
                 vec![
                     directory.join(name),
-                    directory.join(APPS).join(name),
-                    directory.join(SHARED).join(DATA),
+                    directory.join(APPS_DIR).join(name),
+                    directory.join(SHARED_DIR).join(DATA),
                 ]
             }
             Self::Ephemeral => Vec::new(),
@@ -144,9 +144,9 @@ pub struct HeldDataDir {
     /// Unlocked when dropped.
     _lock: File,
     /// The lock of the parent directory, if this is the shared store.
-    _shared_lock: Option<File>,
+    shared_lock: Option<File>,
     /// The directory is removed when this is dropped.
-    _temporary: Option<tempfile::TempDir>,
+    temporary: Option<tempfile::TempDir>,
 }
 
 impl HeldDataDir {
@@ -170,7 +170,7 @@ impl HeldDataDir {
     /// waits for it. Errors are ignored: then that process fails or takes another directory.
     pub fn mark_draining(&self) {
         // The next process tries the lock of the parent directory first, if that is locked, too.
-        let parent = self.path.parent().filter(|_| self._shared_lock.is_some());
+        let parent = self.path.parent().filter(|_| self.shared_lock.is_some());
         parent
             .into_iter()
             .chain([self.path()])
@@ -179,7 +179,7 @@ impl HeldDataDir {
 
     /// Whether the directory is removed when this is dropped.
     pub fn is_ephemeral(&self) -> bool {
-        self._temporary.is_some()
+        self.temporary.is_some()
     }
 }
 
@@ -221,7 +221,7 @@ pub fn list_with_data(base: &Path) -> Vec<PathBuf> {
     let has_store = |path: &PathBuf| !path.is_symlink() && path.join("store").is_dir();
 
     let mut found: Vec<_> = children(base.to_owned())
-        .flat_map(|cluster| children(cluster.clone()).chain([cluster.join(SHARED).join(DATA)]))
+        .flat_map(|cluster| children(cluster.clone()).chain([cluster.join(SHARED_DIR).join(DATA)]))
         .filter(has_store)
         .collect();
     found.sort();
@@ -257,7 +257,7 @@ pub fn hold(
             hold_default(directory, name, cluster)
         }
         DataDirChoice::Standalone { directory, name } => {
-            if has_shared_store(&directory.join(SHARED))
+            if has_shared_store(&directory.join(SHARED_DIR))
                 && let Some(held) = take_shared(directory, cluster)?
             {
                 return Ok(held);
@@ -274,7 +274,7 @@ pub fn hold(
             let temporary = temporary_data::create(&directory).map_err(failed)?;
             let held = hold_path(temporary.path(), cluster, None)?;
             Ok(HeldDataDir {
-                _temporary: Some(temporary),
+                temporary: Some(temporary),
                 ..held
             })
         }
@@ -283,10 +283,10 @@ pub fn hold(
 
 /// Locks the directory for the data of an app whose node uses the shared store.
 fn hold_beside_shared(directory: &Path, name: &str, cluster: &str) -> Result<HeldDataDir, Error> {
-    check_format(&directory.join(SHARED))?;
-    let held = hold_default(&directory.join(APPS), name, cluster)?;
+    check_format(&directory.join(SHARED_DIR))?;
+    let held = hold_default(&directory.join(APPS_DIR), name, cluster)?;
     Ok(HeldDataDir {
-        shared: Some(directory.join(SHARED)),
+        shared: Some(directory.join(SHARED_DIR)),
         ..held
     })
 }
@@ -299,15 +299,15 @@ fn has_own_data(directory: &Path, name: &str, cluster: &str, list_groups: ListGr
     let node_dir = directory.join(name);
     let has_partitions = || {
         drop(wait_for_lock(|| try_hold(&node_dir, cluster)));
-        holds_data(&node_dir, list_groups).unwrap_or(true)
+        has_partition_replicas(&node_dir, list_groups).unwrap_or(true)
     };
     node_dir.join("store").is_dir()
-        && (!has_shared_store(&directory.join(SHARED)) || has_partitions())
+        && (!has_shared_store(&directory.join(SHARED_DIR)) || has_partitions())
 }
 
 /// Locks the shared store as the data directory of one node. `None` if it is in use.
 fn take_shared(directory: &Path, cluster: &str) -> Result<Option<HeldDataDir>, Error> {
-    match wait_for_lock(|| hold_shared(&directory.join(SHARED), cluster)) {
+    match wait_for_lock(|| hold_shared(&directory.join(SHARED_DIR), cluster)) {
         Ok(held) => Ok(Some(held)),
         Err(Error::InUse { .. }) => Ok(None),
         Err(error) => Err(error),
@@ -317,14 +317,16 @@ fn take_shared(directory: &Path, cluster: &str) -> Result<Option<HeldDataDir>, E
 fn hold_shared(shared: &Path, cluster: &str) -> Result<HeldDataDir, Error> {
     let parent = try_hold(shared, cluster)?;
     Ok(HeldDataDir {
-        _shared_lock: Some(parent._lock),
+        shared_lock: Some(parent._lock),
         ..try_hold(&shared.join(DATA), cluster)?
     })
 }
 
 /// Whether this is the data directory of any node, running or not.
 pub fn is_data_dir(path: &Path) -> bool {
-    path.join(LOCK).is_file() && path.join(CLUSTER).is_file() && path.join("store").is_dir()
+    path.join(LOCK_FILE).is_file()
+        && path.join(CLUSTER_FILE).is_file()
+        && path.join("store").is_dir()
 }
 
 /// The data directory of the shared store, if the node with the data directory `path` uses that
@@ -332,8 +334,8 @@ pub fn is_data_dir(path: &Path) -> bool {
 pub fn shared_data_dir(path: &Path) -> Option<PathBuf> {
     let apps = path
         .parent()
-        .filter(|directory| directory.ends_with(APPS))?;
-    Some(apps.with_file_name(SHARED).join(DATA))
+        .filter(|directory| directory.ends_with(APPS_DIR))?;
+    Some(apps.with_file_name(SHARED_DIR).join(DATA))
 }
 
 /// Whether this is the data directory of the shared store.
@@ -342,13 +344,13 @@ pub fn is_shared_store(path: &Path) -> bool {
     has_name(path, DATA)
         && path
             .parent()
-            .is_some_and(|directory| has_name(directory, SHARED))
+            .is_some_and(|directory| has_name(directory, SHARED_DIR))
 }
 
 /// The shared store beside the data directory `path` of a node, if there is one.
 pub fn shared_store_beside(path: &Path) -> Option<PathBuf> {
     path.parent()
-        .map(|nodes| nodes.join(SHARED))
+        .map(|nodes| nodes.join(SHARED_DIR))
         .filter(|shared| has_shared_store(shared))
 }
 
@@ -362,7 +364,7 @@ pub fn has_shared_store(shared: &Path) -> bool {
 /// # Errors
 ///
 /// If the store cannot be read.
-pub fn holds_data(path: &Path, list_groups: ListGroups) -> anyhow::Result<bool> {
+pub fn has_partition_replicas(path: &Path, list_groups: ListGroups) -> anyhow::Result<bool> {
     let store = path.join("store");
     if !store.is_dir() {
         return Ok(false);
@@ -432,8 +434,8 @@ pub fn try_hold(path: &Path, cluster: &str) -> Result<HeldDataDir, Error> {
     let canonical = fs::create_dir_all(path).and_then(|()| path.canonicalize());
     let path = canonical.map_err(|error| Error::unusable(path, describe_creation(path), error))?;
 
-    let file = path.join(LOCK);
-    let failed =
+    let file = path.join(LOCK_FILE);
+    let unusable =
         |tried: &str, error| Error::unusable(&path, format!("{tried} {}", file.display()), error);
     let open = OpenOptions::new()
         .read(true)
@@ -441,7 +443,7 @@ pub fn try_hold(path: &Path, cluster: &str) -> Result<HeldDataDir, Error> {
         .create(true)
         .truncate(false)
         .open(&file);
-    let mut lock = open.map_err(|error| failed("open", error))?;
+    let mut lock = open.map_err(|error| unusable("open", error))?;
     match lock.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
@@ -452,19 +454,19 @@ pub fn try_hold(path: &Path, cluster: &str) -> Result<HeldDataDir, Error> {
                 path,
             });
         }
-        Err(TryLockError::Error(error)) => return Err(failed("lock", error)),
+        Err(TryLockError::Error(error)) => return Err(unusable("lock", error)),
     }
 
     ballast::release_if_full(&path);
-    write_holder(&mut lock).map_err(|error| failed("write", error))?;
+    write_holder(&mut lock).map_err(|error| unusable("write", error))?;
     ensure_cluster(&path, cluster)?;
     Ok(HeldDataDir {
         path,
         name: None,
         shared: None,
         _lock: lock,
-        _shared_lock: None,
-        _temporary: None,
+        shared_lock: None,
+        temporary: None,
     })
 }
 
@@ -506,13 +508,13 @@ pub fn check(choice: &DataDirChoice, cluster: &str) -> Result<(), Error> {
             check_path(&directory.join(name), cluster)
         }
         DataDirChoice::Standalone { directory, name } => {
-            check_format(&directory.join(SHARED))?;
+            check_format(&directory.join(SHARED_DIR))?;
             check_path(&directory.join(name), cluster)
         }
         DataDirChoice::Shared { directory, name }
         | DataDirChoice::Advertised { directory, name } => {
-            check_format(&directory.join(SHARED))?;
-            check_path(&directory.join(APPS).join(name), cluster)
+            check_format(&directory.join(SHARED_DIR))?;
+            check_path(&directory.join(APPS_DIR).join(name), cluster)
         }
         DataDirChoice::Ephemeral => {
             let directory = discovery::temp_dir();
@@ -545,8 +547,8 @@ fn check_path(path: &Path, cluster: &str) -> Result<(), Error> {
     })?;
 
     for (name, access) in [
-        (LOCK, Access::READ_OK | Access::WRITE_OK),
-        (CLUSTER, Access::READ_OK),
+        (LOCK_FILE, Access::READ_OK | Access::WRITE_OK),
+        (CLUSTER_FILE, Access::READ_OK),
     ] {
         let file = path.join(name);
         match check_access(&file, access) {

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 /// The name of the file that a node locks while it uses the directory.
-pub const LOCK: &str = "lock";
+pub const LOCK_FILE: &str = "lock";
 
 /// Locks a data directory. `None` if a process uses it.
 ///
@@ -18,7 +18,7 @@ pub fn lock_if_free(path: &Path) -> io::Result<Option<File>> {
         .write(true)
         .create(true)
         .truncate(false)
-        .open(path.join(LOCK))?;
+        .open(path.join(LOCK_FILE))?;
 
     match lock.try_lock() {
         Ok(()) => Ok(Some(lock)),

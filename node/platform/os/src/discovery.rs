@@ -33,7 +33,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use api_address::{UNIX_SOCKET, api_authority};
+pub use api_address::{UNIX_SOCKET_PREFIX, api_authority};
 use callboard_base::tasks::{TaskKind, Tasks};
 use directory::UserDirectory;
 pub use directory::{LocalRegistration, make_user_directory, temp_dir, user_directory};

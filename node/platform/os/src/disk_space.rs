@@ -11,7 +11,7 @@
 //! Space that overdue compactions and unapplied entries will need does not count as free.
 //!
 //! Topics stop earlier ([`TopicPressure`]), so that state and actors keep working. Their retained
-//! events are evicted before that ([`DiskMonitor::evicts_events`]).
+//! events are evicted before that ([`DiskMonitor::should_evict_events`]).
 
 use callboard_base::clock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,7 +124,7 @@ impl DiskMonitor {
         tasks: &Tasks,
     ) -> Self {
         let usable = move |dir: &Path| {
-            let (free, size) = free_bytes(dir)?;
+            let (free, size) = free_and_total_bytes(dir)?;
             Some((free.saturating_sub(debt(DiskPlan::new(size))), size))
         };
 
@@ -187,7 +187,7 @@ impl DiskMonitor {
     /// They leave half of the reserve free, because a flush and a compaction may run concurrently.
     /// They can use all the rest at once, so this checks the disk of `dir` again.
     pub fn space_for_snapshots(&self, dir: &Path) -> Option<u64> {
-        let (space, (free, _)) = (*self.0.space.read()).zip(free_bytes(dir))?;
+        let (space, (free, _)) = (*self.0.space.read()).zip(free_and_total_bytes(dir))?;
         Some(free.min(space.free).saturating_sub(space.reserve / 2))
     }
 
@@ -245,7 +245,7 @@ impl DiskMonitor {
     /// of their space.
     ///
     /// This happens long before any refusal, because only a compaction frees the space.
-    pub fn evicts_events(&self) -> bool {
+    pub fn should_evict_events(&self) -> bool {
         let retained = self.0.retained_bytes.load(Ordering::Relaxed);
         retained > 0
             && retained.saturating_add(self.0.topic_bytes.load(Ordering::Relaxed))
@@ -253,8 +253,8 @@ impl DiskMonitor {
     }
 
     /// Whether any replica of a group that this node leads needs retained events to be evicted.
-    pub fn evicts_events_for(&self, group: GroupId) -> bool {
-        self.evicts_events() || self.0.limited.read().evicting.contains(&group)
+    pub fn should_evict_events_for(&self, group: GroupId) -> bool {
+        self.should_evict_events() || self.0.limited.read().evicting.contains(&group)
     }
 
     /// Sets the size of the retained events in all replicas on this node.
@@ -332,7 +332,7 @@ pub fn directory_size(directory: &Path) -> u64 {
 }
 
 /// Returns the free bytes and the size of the disk, or `None` if the system does not report them.
-pub fn free_bytes(dir: &Path) -> Option<(u64, u64)> {
+pub fn free_and_total_bytes(dir: &Path) -> Option<(u64, u64)> {
     let disk = rustix::fs::statvfs(dir)
         .ok()
         .filter(|disk| disk.f_blocks > 0)?;
@@ -382,7 +382,7 @@ mod tests {
             ..LimitedGroups::default()
         });
         assert!(other.is_short_for(group) && !other.is_short());
-        assert!(free_bytes(dir).is_some_and(|(free, size)| free <= size && size > 0));
+        assert!(free_and_total_bytes(dir).is_some_and(|(free, size)| free <= size && size > 0));
     }
 
     /// A disk of 1 GiB with 100 MiB above its reserve.
@@ -415,7 +415,7 @@ mod tests {
             room.set_topic_bytes(backlog << 20);
             room.set_retained_bytes(retained << 20);
             assert_eq!(
-                (room.evicts_events(), room.topic_pressure()),
+                (room.should_evict_events(), room.topic_pressure()),
                 (evicts, TopicPressure::WithinBudget)
             );
         }

@@ -43,7 +43,7 @@ impl ProcessEnv {
     /// directory often leaves the variable unchanged.
     pub fn from_process() -> Self {
         let variables = std::env::vars_os()
-            .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
+            .filter_map(|(key, value)| Some((key.into_string().ok()?, value.into_string().ok()?)));
         let mut env = Self(variables.collect());
 
         if env.get("HOME").is_none()
@@ -83,9 +83,9 @@ impl ProcessEnv {
     /// Whether `name` has a value that means true, for Go's `strconv.ParseBool` or for people
     /// (`yes`, `on`).
     pub fn is_truthy(&self, name: &str) -> bool {
-        self.get(name).is_some_and(|v| {
+        self.get(name).is_some_and(|value| {
             matches!(
-                v.to_ascii_lowercase().as_str(),
+                value.to_ascii_lowercase().as_str(),
                 "1" | "t" | "true" | "y" | "yes" | "on"
             )
         })
@@ -97,7 +97,7 @@ impl<const N: usize> From<[(&str, &str); N]> for ProcessEnv {
         Self(
             pairs
                 .into_iter()
-                .map(|(k, v)| (k.to_owned(), v.to_owned()))
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
                 .collect(),
         )
     }

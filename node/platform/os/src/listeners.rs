@@ -216,7 +216,7 @@ struct ListenSpec {
     port: PortChoice,
     addresses: Vec<IpAddr>,
     /// Whether to bind the same number for UDP, too.
-    gossips: bool,
+    with_gossip: bool,
 }
 
 /// The sockets of one API, all with the same port number.
@@ -288,7 +288,7 @@ impl ListenSpec {
     fn bind_at(&self, number: u16) -> Result<BoundSockets, Error> {
         let mut sockets = BoundSockets::default();
         let mut addresses = self.addresses.clone();
-        if self.gossips {
+        if self.with_gossip {
             // Gossip uses the first address of each family, and other machines must reach it.
             addresses.sort_by_key(IpAddr::is_loopback);
         }
@@ -308,7 +308,7 @@ impl ListenSpec {
                     .local_addr()
                     .is_ok_and(|other| other.is_ipv4() == address.is_ipv4())
             };
-            if self.gossips && !sockets.gossip.iter().any(is_same_family) {
+            if self.with_gossip && !sockets.gossip.iter().any(is_same_family) {
                 let socket = BoundUdp::bind(address)
                     .map_err(|error| self.bind_error(PortTransport::Udp, address, error))?;
                 sockets.gossip.push(socket);
@@ -450,7 +450,7 @@ fn listen_specs(config: &Config) -> [Option<ListenSpec>; 12] {
                 flag,
                 port,
                 addresses,
-                gossips,
+                with_gossip: gossips,
             })
     };
     let app_port = config.registry.app_port.unwrap_or(PortChoice::preferred(0));
@@ -509,7 +509,7 @@ pub fn bind_peer(config: &Config) -> Result<PeerListeners, Error> {
         flag: "dapr-internal-grpc-port",
         port: config.ports.peer,
         addresses: config.peer_listen.clone(),
-        gossips: true,
+        with_gossip: true,
     };
 
     let avoid: Vec<u16> = config.app.iter().map(|app| app.port).collect();
@@ -531,7 +531,7 @@ fn bind_public(addresses: &[SocketAddr]) -> Result<Vec<BoundTcp>, Error> {
         flag: "dapr-public-port",
         port: PortChoice::fixed(first.port()),
         addresses: ips,
-        gossips: false,
+        with_gossip: false,
     };
     spec.bind(&[]).map(|sockets| sockets.listeners)
 }

@@ -148,15 +148,15 @@ impl ProtectedFiles {
         trees: impl IntoIterator<Item = &'a PathBuf>,
         resource_directories: &[PathBuf],
     ) -> Self {
-        let find = |path: &PathBuf| ResolvedFile::new(&resolve(path));
+        let locate = |path: &PathBuf| ResolvedFile::new(&resolve(path));
         let trees = trees
             .into_iter()
-            .map(find)
+            .map(locate)
             .chain([ResolvedFile::new(Path::new(PROC_DIR))])
             .collect();
         Self {
             trees,
-            resource_directories: resource_directories.iter().map(find).collect(),
+            resource_directories: resource_directories.iter().map(locate).collect(),
         }
     }
 

@@ -48,7 +48,7 @@ impl fmt::Display for PortTransport {
 }
 
 /// The maximum number of characters displayed of a command line.
-const MAX_COMMAND: usize = 120;
+const MAX_COMMAND_CHARS: usize = 120;
 /// The unit of times in `/proc`, in milliseconds: `USER_HZ` is 100 on x86-64 and arm64.
 const TICK_MS: u64 = 10;
 
@@ -175,7 +175,7 @@ pub(crate) fn command_line(pid: u32) -> String {
         .map(|c| if c.is_control() { ' ' } else { c })
         .collect();
 
-    match line.char_indices().nth(MAX_COMMAND) {
+    match line.char_indices().nth(MAX_COMMAND_CHARS) {
         Some((cut, _)) => format!("{}...", &line[..cut]),
         None => line,
     }

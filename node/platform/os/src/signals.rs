@@ -53,7 +53,7 @@ pub fn watch(shutdown: &ShutdownSignal) -> io::Result<JoinSet<()>> {
 ///
 /// If the handler cannot be set.
 pub fn outlive_hangup(program: ProgramName) -> io::Result<()> {
-    if !has_window(program) {
+    if !has_terminal_window(program) {
         signal_hook::flag::register(SIGHUP, Arc::default())?;
     }
     Ok(())
@@ -61,7 +61,7 @@ pub fn outlive_hangup(program: ProgramName) -> io::Result<()> {
 
 /// Whether a user could close the terminal of this process. A container may give its sidecar a
 /// terminal, but no window.
-fn has_window(program: ProgramName) -> bool {
+fn has_terminal_window(program: ProgramName) -> bool {
     program != ProgramName::Daprd && io::stdin().is_terminal()
 }
 
@@ -80,7 +80,7 @@ pub fn watch_node(
         interrupt: signal(SignalKind::interrupt())?,
         terminate: signal(SignalKind::terminate())?,
         hangup: signal(SignalKind::hangup())?,
-        has_window: has_window(program),
+        has_terminal_window: has_terminal_window(program),
         reload,
     };
     IS_STARTING.store(false, Ordering::SeqCst);
@@ -95,7 +95,7 @@ struct SignalWatch {
     interrupt: Signal,
     terminate: Signal,
     hangup: Signal,
-    has_window: bool,
+    has_terminal_window: bool,
     reload: Arc<Notify>,
 }
 
@@ -107,7 +107,7 @@ impl SignalWatch {
                 _ = self.interrupt.recv() => return "SIGINT",
                 _ = self.terminate.recv() => return "SIGTERM",
                 _ = self.hangup.recv() => {
-                    if self.has_window {
+                    if self.has_terminal_window {
                         return "SIGHUP";
                     }
                     self.reload.notify_one();

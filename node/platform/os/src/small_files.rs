@@ -25,9 +25,8 @@ pub fn write_line(path: &Path, line: &str) -> std::io::Result<()> {
 pub fn read_line(path: &Path) -> std::io::Result<Option<String>> {
     match std::fs::read(path) {
         // Invalid UTF-8 counts as corruption, too.
-        Ok(bytes) => {
-            checksum::open(String::from_utf8_lossy(&bytes).trim()).map(|line| Some(line.to_owned()))
-        }
+        Ok(bytes) => checksum::unseal(String::from_utf8_lossy(&bytes).trim())
+            .map(|line| Some(line.to_owned())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }

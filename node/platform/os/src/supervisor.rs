@@ -174,15 +174,15 @@ fn supervise(
 /// Kills the processes that are still in the group after `grace`. This process must survive to
 /// return the app's exit code.
 fn kill_left_behind(grace: Duration) {
-    let checks =
+    let grace_checks =
         u32::try_from(grace.as_millis() / GROUP_CHECK_INTERVAL.as_millis()).unwrap_or(u32::MAX);
-    for check in 0..checks.saturating_add(MAX_KILL_ROUNDS) {
+    for check in 0..grace_checks.saturating_add(MAX_KILL_ROUNDS) {
         let remaining = port_holder::others_in_group();
         if remaining.is_empty() {
             return;
         }
 
-        if check >= checks {
+        if check >= grace_checks {
             for pid in remaining {
                 let _ = kill_process(pid, Signal::KILL);
             }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-use super::dir_lock::{LOCK, lock_if_free};
+use super::dir_lock::{LOCK_FILE, lock_if_free};
 
 /// The name prefix that distinguishes these directories from those of users.
 const PREFIX: &str = "callboard-ephemeral-";
@@ -33,7 +33,7 @@ pub fn create(parent: &Path) -> io::Result<TempDir> {
 /// Whether the node of this directory has ended. One that is just starting has not written its lock
 /// file yet.
 fn is_left_behind(directory: &Path) -> bool {
-    let has_holder = fs::metadata(directory.join(LOCK)).is_ok_and(|lock| lock.len() > 0);
+    let has_holder = fs::metadata(directory.join(LOCK_FILE)).is_ok_and(|lock| lock.len() > 0);
     has_holder && matches!(lock_if_free(directory), Ok(Some(_)))
 }
 
@@ -47,7 +47,7 @@ mod tests {
         let directory = |name: &str, lock: &str| {
             let path = parent.path().join(name);
             fs::create_dir(&path).unwrap();
-            fs::write(path.join(LOCK), lock).unwrap();
+            fs::write(path.join(LOCK_FILE), lock).unwrap();
             path
         };
         let ended = directory("callboard-ephemeral-a", "process 1");

@@ -189,9 +189,9 @@ struct OperationNode {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum OperationSegment {
     /// `*`
-    One,
+    AnySegment,
     /// `**`
-    Any,
+    AnySegments,
     /// A name, with or without a `*` in it; `folded` is the same in lower case.
     Pattern { exact: String, folded: String },
 }
@@ -348,13 +348,13 @@ impl AppPolicy {
                     .get(&verb.to_ascii_uppercase())
                     .filter(|action| **action == AccessAction::Deny);
                 // Apps run the handler of `GET` for `HEAD`.
-                let as_get = verbs
+                let denied_as_get = verbs
                     .get("GET")
                     .filter(|action| verb == "HEAD" && **action == AccessAction::Deny);
 
                 denied
                     .or_else(|| verbs.get(verb))
-                    .or(as_get)
+                    .or(denied_as_get)
                     .or_else(|| verbs.get("*"))
                     .copied()
             }
@@ -420,7 +420,7 @@ fn find_rule<'a>(
         .find_map(|node| {
             // A single `*` covers one more segment, not several.
             if let Some(rule) = &node.rule
-                && (is_last || node.name != OperationSegment::One)
+                && (is_last || node.name != OperationSegment::AnySegment)
             {
                 return Some(rule);
             }
@@ -428,7 +428,10 @@ fn find_rule<'a>(
             if is_last {
                 // `/orders/*` also covers `/orders`, unless another operation does.
                 let wildcard = node.children.iter().find(|node| {
-                    matches!(node.name, OperationSegment::One | OperationSegment::Any)
+                    matches!(
+                        node.name,
+                        OperationSegment::AnySegment | OperationSegment::AnySegments
+                    )
                 })?;
                 return wildcard.rule.as_ref();
             }
@@ -439,8 +442,8 @@ fn find_rule<'a>(
 impl OperationNode {
     fn matches(&self, name: &str, is_last: bool, case: LetterCase) -> bool {
         match &self.name {
-            OperationSegment::One => is_last || !self.children.is_empty(),
-            OperationSegment::Any => true,
+            OperationSegment::AnySegment => is_last || !self.children.is_empty(),
+            OperationSegment::AnySegments => true,
             OperationSegment::Pattern { exact, folded } => {
                 let pattern = if case == LetterCase::Exact {
                     exact
@@ -456,8 +459,8 @@ impl OperationNode {
 impl OperationSegment {
     fn parse(text: &str) -> Self {
         match text {
-            "*" => OperationSegment::One,
-            "**" => OperationSegment::Any,
+            "*" => OperationSegment::AnySegment,
+            "**" => OperationSegment::AnySegments,
             text => OperationSegment::Pattern {
                 exact: text.to_owned(),
                 folded: text.to_lowercase(),

@@ -73,8 +73,8 @@ pub fn readings(path: &str) -> Vec<Cow<'_, str>> {
         [decoded(path), decoded(&strip_parameters(path))].concat(),
     );
 
-    for step in [strip_query, replace_backslashes, strip_parameters] {
-        let more = all.iter().map(|reading| step(reading)).collect();
+    for transform in [strip_query, replace_backslashes, strip_parameters] {
+        let more = all.iter().map(|reading| transform(reading)).collect();
         extend_unique(&mut all, more);
     }
     all.into_iter().map(Cow::Owned).collect()
@@ -104,12 +104,12 @@ pub fn evaluate_unambiguous(
         return Ok(as_sent);
     }
 
-    let holds =
+    let rule_matches =
         |reading: &str| rule(reading) || rule(&utf8_percent_encode(reading, ESCAPED).to_string());
     // A reading that has the segments of the sent path is only a different spelling of it.
     let same_segments = decode_segments(path);
     let agrees = |reading: &Cow<'_, str>| {
-        (as_sent && *reading == same_segments) || holds(reading) == as_sent
+        (as_sent && *reading == same_segments) || rule_matches(reading) == as_sent
     };
 
     if readings(path).iter().all(agrees) {

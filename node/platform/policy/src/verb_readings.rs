@@ -22,10 +22,10 @@ use super::path_readings::decode_fully;
 pub const MAX_OTHER_VERBS: usize = 2;
 
 /// The maximum number of verbs read from one parameter. A form may be megabytes long.
-const MAX_LISTED: usize = 16;
+const MAX_VERBS_PER_PARAMETER: usize = 16;
 const MAX_VERB_CHARS: usize = 64;
 
-const OVERRIDES: [&str; 3] = [
+const OVERRIDE_HEADERS: [&str; 3] = [
     "x-http-method-override",
     "x-http-method",
     "x-method-override",
@@ -90,7 +90,7 @@ fn method_parameters(pairs: &[u8]) -> impl Iterator<Item = String> {
     });
 
     lists.flat_map(|list| {
-        list.splitn(MAX_LISTED, ',')
+        list.splitn(MAX_VERBS_PER_PARAMETER, ',')
             .map(|candidate| candidate.trim().chars().take(MAX_VERB_CHARS).collect())
             .collect::<Vec<String>>()
     })
@@ -112,7 +112,9 @@ fn is_override(header: &str) -> bool {
             .bytes()
             .map(|byte| if byte == b'_' { b'-' } else { byte })
     };
-    OVERRIDES.iter().any(|name| normalized().eq(name.bytes()))
+    OVERRIDE_HEADERS
+        .iter()
+        .any(|name| normalized().eq(name.bytes()))
 }
 
 #[cfg(test)]

@@ -108,12 +108,12 @@ impl ApiRules {
     /// Rules that offer no group over any protocol.
     pub fn deny_all() -> Self {
         // No group has an empty name.
-        let none = |protocol: &str| ApiRule {
+        let allow_nothing = |protocol: &str| ApiRule {
             protocol: protocol.to_owned(),
             ..ApiRule::default()
         };
         Self {
-            allowed: Some(vec![none("http"), none("grpc")]),
+            allowed: Some(vec![allow_nothing("http"), allow_nothing("grpc")]),
             denied: None,
         }
     }

@@ -126,9 +126,9 @@ pub struct HttpBinding {
     /// `responseTimeout`: the time for the request and the whole response.
     pub timeout: Option<Duration>,
     /// `errorIfNot2XX`, unless a request has its own.
-    pub needs_success: bool,
+    pub error_if_not_2xx: bool,
     /// `maxResponseBodySize` in bytes.
-    pub response_bytes: u64,
+    pub max_response_bytes: u64,
 }
 
 /// The settings of `bindings.smtp`.
@@ -141,7 +141,7 @@ pub struct SmtpBinding {
     /// `user` and `password`.
     pub login: Option<(String, String)>,
     /// `skipTLSVerify`: any server is trusted.
-    pub trusts_any: bool,
+    pub skip_tls_verify: bool,
     /// The settings for mails whose requests do not have them, such as `emailFrom`.
     pub defaults: Vec<(&'static str, String)>,
 }
@@ -351,10 +351,11 @@ fn parse_http(
             quantity::parse(text.trim())
         }
     };
-    let response_bytes = settings
+    let max_response_bytes = settings
         .take("maxResponseBodySize")
         .map_or(Ok(DEFAULT_MAX_RESPONSE_BYTES), parse_size);
-    let response_bytes = response_bytes.map_err(|error| format!("maxResponseBodySize: {error}"))?;
+    let max_response_bytes =
+        max_response_bytes.map_err(|error| format!("maxResponseBodySize: {error}"))?;
 
     Ok(HttpBinding {
         endpoint: HttpEndpoint {
@@ -370,13 +371,13 @@ fn parse_http(
         timeout: timeout
             .map_err(|error| format!("responseTimeout: {error}"))?
             .filter(|timeout| !timeout.is_zero()),
-        needs_success: settings
+        error_if_not_2xx: settings
             .take("errorIfNot2XX")
             .is_none_or(|text| is_truthy(&text)),
-        response_bytes: if response_bytes == 0 {
+        max_response_bytes: if max_response_bytes == 0 {
             u64::MAX
         } else {
-            response_bytes
+            max_response_bytes
         },
     })
 }
@@ -476,7 +477,7 @@ fn parse_smtp(settings: &mut UnusedSettings) -> Result<SmtpBinding, String> {
         }
     };
 
-    let trusts_any = settings
+    let skip_tls_verify = settings
         .take("skipTLSVerify")
         .is_some_and(|text| is_truthy(&text));
     let defaults = MAIL_SETTINGS
@@ -487,7 +488,7 @@ fn parse_smtp(settings: &mut UnusedSettings) -> Result<SmtpBinding, String> {
         host,
         port,
         login,
-        trusts_any,
+        skip_tls_verify,
         defaults,
     })
 }
@@ -555,8 +556,8 @@ mod tests {
             (name.as_str(), value.to_str().unwrap()),
             ("authorization", "Basic dG9tOnBAc3M=")
         );
-        assert!(value.is_sensitive() && web.needs_success);
-        assert_eq!(web.response_bytes, 1_024);
+        assert!(value.is_sensitive() && web.error_if_not_2xx);
+        assert_eq!(web.max_response_bytes, 1_024);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use callboard_dapr::pubsub::subscription::TopicSubscription;
 
 use crate::error::ResourceFault;
 
-const REMOTE: &str =
+const REMOTE_BROKER_MESSAGE: &str =
     "names a broker on another host, but no event goes to that broker or comes from it";
 const ADVICE: &str = "if the built-in broker is meant, start with --built-in-broker, \
                       or add `- {name: builtInBroker, value: \"true\"}` to spec.metadata";
@@ -27,7 +27,7 @@ pub(super) fn unconfirmed_remote(components: &[Arc<PubsubComponent>]) -> Vec<Str
 pub(super) fn remote_fault(name: &str) -> ResourceFault {
     ResourceFault {
         subject: format!("Component {name:?}"),
-        reason: format!("it {REMOTE}; {ADVICE}"),
+        reason: format!("it {REMOTE_BROKER_MESSAGE}; {ADVICE}"),
     }
 }
 
@@ -35,7 +35,7 @@ pub(super) fn remote_fault(name: &str) -> ResourceFault {
 pub(super) fn remote_problem(name: String) -> Problem {
     Problem::new(
         kinds::BROKER_NOT_REACHED,
-        format!("the Component {name} {REMOTE}"),
+        format!("the Component {name} {REMOTE_BROKER_MESSAGE}"),
         ADVICE,
     )
     .with_subject(name)

@@ -252,14 +252,14 @@ fn deserialize<T: DeserializeOwned>(value: Value) -> Result<T, String> {
     serde_yaml_ng::from_value(value).map_err(|error| error.to_string())
 }
 
-/// Deserializes rules, and fails if `fault` finds an error in them.
+/// Deserializes rules, and fails if `find_fault` finds an error in them.
 fn deserialize_checked<T: DeserializeOwned>(
     value: Value,
-    fault: fn(&T) -> Option<String>,
+    find_fault: fn(&T) -> Option<String>,
 ) -> Result<T, String> {
     let rules = deserialize(value)?;
-    match fault(&rules) {
-        Some(fault) => Err(fault),
+    match find_fault(&rules) {
+        Some(find_fault) => Err(find_fault),
         None => Ok(rules),
     }
 }
@@ -272,7 +272,7 @@ fn or_deny_all<T>(
     ignored: &mut Vec<IgnoreReason>,
 ) -> T {
     rules.unwrap_or_else(|reason| {
-        ignored.push(IgnoreReason::Closed(format!(
+        ignored.push(IgnoreReason::DeniesAll(format!(
             "configuration spec.{part}: {reason}"
         )));
         deny_all

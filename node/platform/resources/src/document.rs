@@ -328,7 +328,7 @@ impl ResourceDocument {
 
         if ["Component", "HTTPEndpoint", "Subscription", WORKFLOW_POLICY]
             .contains(&document.kind.as_str())
-            && let Some(reason) = misspelling::find_misplaced_limit(&document.whole)
+            && let Some(reason) = misspelling::find_misplaced_restriction(&document.whole)
         {
             return Err(format!(
                 "{} {:?}: {reason}",
@@ -454,7 +454,7 @@ impl ResourceValue {
         }
 
         if let Some(name) = self.variable() {
-            if !may_be_read(name) {
+            if !may_read_variable(name) {
                 return Err(format!("envRef may not name {name}"));
             }
             return Ok(Some(env(name).unwrap_or_default()));
@@ -469,21 +469,21 @@ impl ResourceValue {
         if value.is_bool() || value.is_number() {
             return serde_yaml_ng::to_string(value)
                 .map(|text| Some(text.trim_end().to_owned()))
-                .map_err(|e| e.to_string());
+                .map_err(|error| error.to_string());
         }
         if value.is_null() {
             Ok(None)
         } else {
             serde_json::to_string(value)
                 .map(Some)
-                .map_err(|e| e.to_string())
+                .map_err(|error| error.to_string())
         }
     }
 }
 
 /// Whether a resource may read this environment variable. It must not read the node's tokens and
 /// passwords.
-pub fn may_be_read(variable: &str) -> bool {
+pub fn may_read_variable(variable: &str) -> bool {
     variable != "APP_API_TOKEN"
         && !is_node_secret(variable)
         && !["DAPR_", "CALLBOARD_"]
@@ -517,7 +517,7 @@ pub fn is_truthy(text: &str) -> bool {
 /// Replaces `$NAME` and `${NAME}` by environment variables. A variable that is not set becomes an
 /// empty string. The secrets of the node count as not set, because its app can read parts of a
 /// Configuration in the metadata.
-pub(super) fn expand(text: &str, env: EnvVars) -> String {
+pub(super) fn expand_variables(text: &str, env: EnvVars) -> String {
     let mut expanded = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(dollar) = rest.find('$') {

@@ -70,7 +70,7 @@ pub(crate) enum IgnoreReason {
     /// A part of the resource has an error. The other parts still apply.
     BrokenPart(String),
     /// The rules in a part cannot be read, so everything that they guard is denied.
-    Closed(String),
+    DeniesAll(String),
     /// A Configuration file declares this other kind.
     OtherKind(String),
     /// A part of the resource is not supported.
@@ -90,7 +90,7 @@ impl IgnoredResource {
             IgnoreReason::Broken(reason)
             | IgnoreReason::NoSecret { reason, .. }
             | IgnoreReason::BrokenPart(reason)
-            | IgnoreReason::Closed(reason) => Some(reason),
+            | IgnoreReason::DeniesAll(reason) => Some(reason),
             IgnoreReason::Unsupported(_)
             | IgnoreReason::OtherKind(_)
             | IgnoreReason::UnsupportedPart(_) => None,
@@ -103,7 +103,7 @@ impl IgnoredResource {
         | IgnoreReason::Broken(reason)
         | IgnoreReason::NoSecret { reason, .. }
         | IgnoreReason::BrokenPart(reason)
-        | IgnoreReason::Closed(reason)
+        | IgnoreReason::DeniesAll(reason)
         | IgnoreReason::OtherKind(reason)
         | IgnoreReason::UnsupportedPart(reason)) = &self.reason;
         format!("{} ({reason})", self.name)
@@ -127,7 +127,7 @@ impl IgnoredResource {
             IgnoreReason::BrokenPart(reason) => {
                 tracing::warn!(%path, kind, name, "a part of the resource is ignored: {reason}");
             }
-            IgnoreReason::Closed(reason) => {
+            IgnoreReason::DeniesAll(reason) => {
                 tracing::error!(
                     %path,
                     name,

@@ -23,7 +23,7 @@ use callboard_policy::resiliency::retry::{FailureKind, RetryAttempts};
 use callboard_policy::resiliency::{
     ComponentRules, ResiliencyPolicies, ResiliencyRule, TargetRules,
 };
-use callboard_telemetry::metrics::computed_by;
+use callboard_telemetry::metrics::computed_with_labels;
 use callboard_util::parse::duration::format_go;
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -186,7 +186,7 @@ impl PolicyExecutors {
             }
 
             if rule.breaker.is_some() {
-                let current = executor.state();
+                let current = executor.worst_state();
                 for ((state, call_counts), transitions) in BreakerState::ALL
                     .into_iter()
                     .zip(call_counts)
@@ -207,19 +207,19 @@ impl PolicyExecutors {
         let state_help = "1 for the state of the target's circuit breakers. If they differ, an \
                           open one counts first.";
         [
-            computed_by(
+            computed_with_labels(
                 COUNTER,
                 "dapr_resiliency_count",
                 "Calls under a Resiliency policy.",
                 calls,
             ),
-            computed_by(
+            computed_with_labels(
                 COUNTER,
                 "dapr_resiliency_activations_total",
                 activations_help,
                 activations,
             ),
-            computed_by(GAUGE, "dapr_resiliency_cb_state", state_help, states),
+            computed_with_labels(GAUGE, "dapr_resiliency_cb_state", state_help, states),
         ]
     }
 
@@ -299,10 +299,10 @@ impl PolicyExecutor {
             let AttemptOutcome::Failed(failure) = outcome else {
                 return response;
             };
-            let next = |attempts: &mut RetryAttempts<'_>| {
+            let next_delay = |attempts: &mut RetryAttempts<'_>| {
                 attempts.next(failure, clock::monotonic(), rand::random())
             };
-            let Some(delay) = attempts.as_mut().and_then(next) else {
+            let Some(delay) = attempts.as_mut().and_then(next_delay) else {
                 return response;
             };
 
@@ -387,7 +387,7 @@ impl PolicyExecutor {
     }
 
     /// The worst state of the target's breakers.
-    fn state(&self) -> BreakerState {
+    fn worst_state(&self) -> BreakerState {
         let now = clock::monotonic();
         let Some(settings) = &self.rule.breaker else {
             return BreakerState::Closed;

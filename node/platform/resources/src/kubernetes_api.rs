@@ -12,7 +12,7 @@ use anyhow::Context;
 use bytes::Bytes;
 use callboard_config::secrets::KubernetesAccess;
 use callboard_http::body::Body;
-use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
+use callboard_http::client::http1::{ALWAYS_OPEN, Http1Pool, PoolLimits};
 use callboard_http::client::net::{ServerAddress, TlsTarget};
 use callboard_http::client::tls::{self, ClientTls};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
@@ -26,15 +26,15 @@ use tokio::sync::Semaphore;
 const MAX_RESPONSE: u64 = 8 << 20;
 /// The longest name of an object.
 const MAX_NAME: usize = 253;
-const CONNECTION: PoolLimits = PoolLimits {
-    connections: 1,
-    idle: 0,
+const SINGLE_CONNECTION: PoolLimits = PoolLimits {
+    max_connections: 1,
+    max_idle: 0,
     idle_timeout: Duration::ZERO,
-    head: 16 << 10,
+    max_head_bytes: 16 << 10,
 };
 
 /// Limits the connections of this process to the API server, and the memory for their responses.
-static REQUESTS: Semaphore = Semaphore::const_new(4);
+static REQUEST_PERMITS: Semaphore = Semaphore::const_new(4);
 
 /// Why the API server returned no object. The message quotes no response, because that may have
 /// secrets.
@@ -122,7 +122,7 @@ async fn exchange(
     body: Body,
     timeout: Duration,
 ) -> anyhow::Result<(StatusCode, Bytes)> {
-    let _permit = REQUESTS.acquire().await?;
+    let _permit = REQUEST_PERMITS.acquire().await?;
     let token = read_credential(access, "token").await?;
     let root_ca = Some(read_credential(access, "ca.crt").await?);
     let config = tls::endpoint(&ClientTls {
@@ -147,8 +147,8 @@ async fn exchange(
         .header(AUTHORIZATION, format!("Bearer {}", token.trim()))
         .body(body)?;
 
-    let pool = Http1Pool::new(address, CONNECTION);
-    let (head, body) = pool.send(request, OPEN).await?.into_parts();
+    let pool = Http1Pool::new(address, SINGLE_CONNECTION);
+    let (head, body) = pool.send(request, ALWAYS_OPEN).await?.into_parts();
     let body = body.collect(MAX_RESPONSE).await?;
     Ok((
         head.status,

@@ -82,7 +82,9 @@ pub use binding::{
     SmtpBinding,
 };
 pub use configuration::Configuration;
-pub use document::{EnvVars, ResourceMetadata, ResourceReader, is_truthy, may_be_read, merge_keys};
+pub use document::{
+    EnvVars, ResourceMetadata, ResourceReader, is_truthy, may_read_variable, merge_keys,
+};
 pub use endpoint::HttpEndpoint;
 pub use error::{Error, IgnoredResource, ResourceFault};
 pub use files::{ResourceFiles, read_text};

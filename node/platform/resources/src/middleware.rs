@@ -111,11 +111,11 @@ impl HttpPipeline {
 
 impl PipelineRun {
     /// Runs the checks, and returns the status and the text of the first one that refuses. Adds the
-    /// headers for the response to `added`.
+    /// headers for the response to `response_headers`.
     async fn run_checks(
         self,
         headers: &HeaderMap,
-        added: &mut HeaderMap,
+        response_headers: &mut HeaderMap,
     ) -> Option<(StatusCode, &'static str)> {
         for (middleware, uri) in self.checks {
             match &middleware.step {
@@ -130,7 +130,7 @@ impl PipelineRun {
                         uri.path(),
                         clock::monotonic(),
                     );
-                    rates.add_headers(remaining, added);
+                    rates.add_headers(remaining, response_headers);
                     if remaining.is_none() {
                         return Some((
                             StatusCode::TOO_MANY_REQUESTS,
@@ -145,7 +145,7 @@ impl PipelineRun {
     }
 }
 
-/// Calls `next`, unless a check refuses the request. A refusal is a response, and `body` makes its
+/// Calls `next`, unless a check refuses the request. A refusal is a response, and `make_body` makes its
 /// body.
 ///
 /// # Errors
@@ -154,7 +154,7 @@ impl PipelineRun {
 pub async fn run_pipeline<B, A, E, F>(
     run: Option<PipelineRun>,
     request: Request<B>,
-    body: fn(Bytes) -> A,
+    make_body: fn(Bytes) -> A,
     next: impl FnOnce(Request<B>) -> F,
 ) -> Result<Response<A>, E>
 where
@@ -164,29 +164,29 @@ where
         return next(request).await;
     };
     // Boxed, so that requests without a pipeline have a small future.
-    Box::pin(check_and_call(run, request, body, next)).await
+    Box::pin(check_and_call(run, request, make_body, next)).await
 }
 
 async fn check_and_call<B, A, E, F>(
     run: PipelineRun,
     request: Request<B>,
-    body: fn(Bytes) -> A,
+    make_body: fn(Bytes) -> A,
     next: impl FnOnce(Request<B>) -> F,
 ) -> Result<Response<A>, E>
 where
     F: Future<Output = Result<Response<A>, E>>,
 {
     let (head, content) = request.into_parts();
-    let mut added = HeaderMap::new();
-    let refusal = run.run_checks(&head.headers, &mut added).await;
+    let mut response_headers = HeaderMap::new();
+    let refusal = run.run_checks(&head.headers, &mut response_headers).await;
 
     let mut response = match refusal {
         Some((status, message)) => {
-            text(status, message).map(|_| body(Bytes::from_static(message.as_bytes())))
+            text(status, message).map(|_| make_body(Bytes::from_static(message.as_bytes())))
         }
         None => next(Request::from_parts(head, content)).await?,
     };
-    response.headers_mut().extend(added);
+    response.headers_mut().extend(response_headers);
     Ok(response)
 }
 

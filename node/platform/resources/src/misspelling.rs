@@ -47,7 +47,7 @@ const WORKFLOW_FIELDS: [&str; 7] = [
 
 /// Fields that limit a Component or an HTTPEndpoint, each with its parent. `None`: it may have any
 /// parent.
-const LIMITS: [(&str, Option<&str>); 4] = [
+const RESTRICTING_FIELDS: [(&str, Option<&str>); 4] = [
     ("scopes", Some("")),
     ("clientTLS", Some("spec")),
     ("rootCA", Some("clientTLS")),
@@ -157,11 +157,11 @@ pub(super) fn find_misplaced_workflow_setting(document: &Value) -> Option<String
     })
 }
 
-/// Describes the first of the [`LIMITS`] that a Component or an HTTPEndpoint has under a wrong name
+/// Describes the first of the [`RESTRICTING_FIELDS`] that a Component or an HTTPEndpoint has under a wrong name
 /// or in a wrong place.
-pub(super) fn find_misplaced_limit(document: &Value) -> Option<String> {
+pub(super) fn find_misplaced_restriction(document: &Value) -> Option<String> {
     let check_field = |parent: &str, name: &str| {
-        let (field, expected_parent) = LIMITS
+        let (field, expected_parent) = RESTRICTING_FIELDS
             .into_iter()
             .find(|(field, _)| resembles(name, field))?;
         match expected_parent {

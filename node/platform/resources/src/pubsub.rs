@@ -136,9 +136,9 @@ pub(super) fn log_component(component: &PubsubComponent) {
     };
     let text = match ignored.as_slice() {
         [] => format!("pub/sub {name} ({kind}) {description}"),
-        some => format!(
+        names => format!(
             "pub/sub {name} ({kind}) {description}: these settings have no effect: {}",
-            some.join(", ")
+            names.join(", ")
         ),
     };
 
@@ -263,7 +263,7 @@ pub(crate) mod tests {
             "topic old has no subscriber: there is no pub/sub p"
         );
         assert_eq!(
-            resources.faulty.keys().collect::<Vec<_>>(),
+            resources.fault_counts.keys().collect::<Vec<_>>(),
             [&("Subscription".to_owned(), "broken".to_owned())]
         );
     }

@@ -209,20 +209,20 @@ fn parse_breaker(spec: BreakerSpec) -> Result<BreakerSettings, String> {
     let defaults = BreakerSettings::default();
     let duration_or_zero =
         |value: Option<YamlScalar>| value.map_or(Ok(Duration::ZERO), |text| parse_duration(&text));
-    let tries = spec
+    let max_requests = spec
         .max_requests
         .map_or(Ok(0), |text| parse_integer(&text))?;
 
     Ok(BreakerSettings {
-        trial_calls: u32::try_from(tries)
-            .map_err(|_| format!("maxRequests {tries} is not a count"))?
+        trial_calls: u32::try_from(max_requests)
+            .map_err(|_| format!("maxRequests {max_requests} is not a count"))?
             .max(defaults.trial_calls),
-        interval: duration_or_zero(spec.interval)?,
+        reset_interval: duration_or_zero(spec.interval)?,
         open_duration: Some(duration_or_zero(spec.timeout)?)
             .filter(|timeout| !timeout.is_zero())
             .unwrap_or(defaults.open_duration),
         trip: spec.trip.map_or(Ok(defaults.trip), |text| {
-            trip::compile(&text.to_string()).map_err(|e| e.to_string())
+            trip::compile(&text.to_string()).map_err(|error| error.to_string())
         })?,
     })
 }

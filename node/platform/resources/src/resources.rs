@@ -44,7 +44,7 @@ pub struct Resources {
     /// The lock stores. Locks, too, are kept in the built-in store.
     pub locks: Vec<Arc<StateComponent>>,
     /// The configuration stores. Their items are in the built-in store, and all apps share them.
-    pub configurations: Vec<Arc<StateComponent>>,
+    pub configuration_stores: Vec<Arc<StateComponent>>,
     /// The pub/sub components, which are names for the built-in broker.
     pub pubsubs: Vec<Arc<PubsubComponent>>,
     /// The Subscription resources, in the order of their files.
@@ -86,7 +86,7 @@ pub struct Resources {
     /// The errors, by file.
     faults: BTreeSet<(PathBuf, String)>,
     /// How many errors there are, by the type and the name of the resource.
-    pub faulty: BTreeMap<ResourceKey, usize>,
+    pub fault_counts: BTreeMap<ResourceKey, usize>,
     files: ResourceFiles,
 }
 
@@ -224,7 +224,7 @@ impl Resources {
             .stores
             .iter()
             .chain(&self.locks)
-            .chain(&self.configurations);
+            .chain(&self.configuration_stores);
         for store in stores {
             let key = ("Component".to_owned(), store.name.clone());
             let text = self.texts.get(&key);
@@ -277,7 +277,7 @@ impl Resources {
     pub fn store(&self, name: &str) -> Option<&Arc<StateComponent>> {
         self.stores
             .iter()
-            .chain(&self.configurations)
+            .chain(&self.configuration_stores)
             .find(|store| store.name == name)
     }
 
@@ -313,14 +313,14 @@ impl Resources {
         for (path, text) in &files.configurations {
             resources.add_configuration(text, path, reader, &mut found)?;
         }
-        resources.workflow_access = found.workflow_access(reader.app_id, &files)?;
+        resources.workflow_access = found.take_workflow_access(reader.app_id, &files)?;
 
         let FoundDocuments {
             documents,
             texts,
             mut complaints,
-            names_stores,
-            names_pubsubs,
+            may_define_store: names_stores,
+            may_define_pubsub: names_pubsubs,
             secret_stores,
         } = found;
         let documents = resources.remove_denied(documents, &mut complaints);
@@ -363,7 +363,7 @@ impl Resources {
         for stores in [
             &resources.stores,
             &resources.locks,
-            &resources.configurations,
+            &resources.configuration_stores,
         ] {
             resources.warnings.extend(twin_stores::warnings(stores));
         }
@@ -474,7 +474,7 @@ impl Resources {
                 .get(&(kind.clone(), name.clone()))
                 .unwrap_or(kind);
             *self
-                .faulty
+                .fault_counts
                 .entry((component.clone(), name.clone()))
                 .or_default() += 1;
         }
@@ -557,7 +557,7 @@ impl Resources {
             .is_some_and(|kind| kind.starts_with(CONFIGURATION_TYPE_PREFIX))
         {
             let store = StateComponent::from_document(document, reader, secrets)?;
-            self.configurations.push(Arc::new(StateComponent {
+            self.configuration_stores.push(Arc::new(StateComponent {
                 prefix: String::new(),
                 ..store
             }));
@@ -658,7 +658,7 @@ impl Resources {
             path: path.to_owned(),
             why: reason,
         };
-        for text in document::split(&document::expand(text, reader.env)) {
+        for text in document::split(&document::expand_variables(text, reader.env)) {
             if access::is_mentioned_in(text) {
                 found.add_file(text, path, reader)?;
                 continue;

@@ -33,7 +33,8 @@ use self::kubernetes::KubernetesSecrets;
 use self::lookup::{SecretLookupError, SecretTexts};
 pub use self::rules::SecretRules;
 use super::document::{
-    ComponentSpec, EnvVars, ResourceDocument, ResourceReader, SecretKeyRef, is_truthy, may_be_read,
+    ComponentSpec, EnvVars, ResourceDocument, ResourceReader, SecretKeyRef, is_truthy,
+    may_read_variable,
 };
 use super::error::{IgnoreReason, IgnoredResource};
 
@@ -59,17 +60,20 @@ enum SecretStore {
 impl SecretStore {
     /// Returns the names under which `other` exposes this store's secret `name`, or a part of it.
     fn aliases_in(&self, other: &Self, name: &str) -> Vec<String> {
-        if let Self::Env { prefix: own, .. } = self
+        if let Self::Env {
+            prefix: own_secrets,
+            ..
+        } = self
             && let Self::Env { prefix, .. } = other
         {
-            return format!("{own}{name}")
+            return format!("{own_secrets}{name}")
                 .strip_prefix(prefix.as_str())
                 .map(str::to_owned)
                 .into_iter()
                 .collect();
         }
 
-        let Self::File(own) = self else {
+        let Self::File(own_secrets) = self else {
             return Vec::new();
         };
         let Self::File(secrets) = other else {
@@ -78,7 +82,8 @@ impl SecretStore {
 
         // One file may have several paths, so the values decide.
         let is_shared = |text: &String| {
-            own.get(name)
+            own_secrets
+                .get(name)
                 .is_some_and(|texts| texts.values().any(|value| value == text))
         };
         let shared = secrets
@@ -370,7 +375,7 @@ impl SecretStores {
             SecretStore::Kubernetes(secrets) => secrets.get(name, namespace).await,
             SecretStore::Env { prefix, is_strict } => {
                 let variable = format!("{prefix}{name}");
-                let text = if may_be_read(&variable) {
+                let text = if may_read_variable(&variable) {
                     env(&variable)
                 } else {
                     None
@@ -407,7 +412,7 @@ impl SecretStores {
                 let secret = |(variable, text): (String, String)| {
                     let name = variable
                         .strip_prefix(prefix)
-                        .filter(|_| may_be_read(&variable))?
+                        .filter(|_| may_read_variable(&variable))?
                         .to_owned();
                     Some((name.clone(), SecretTexts::from([(name, text)])))
                 };
@@ -470,7 +475,7 @@ impl SecretStores {
         let text = match self.stores.get(store) {
             Some(Ok(SecretStore::Env { prefix, .. })) if key == name => {
                 Some(format!("{prefix}{name}"))
-                    .filter(|variable| may_be_read(variable))
+                    .filter(|variable| may_read_variable(variable))
                     .and_then(|variable| env(&variable))
             }
             Some(Ok(SecretStore::Env { .. })) => None,

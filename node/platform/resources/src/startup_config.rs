@@ -136,7 +136,7 @@ fn read_specs<T: serde::de::DeserializeOwned>(
             path: path.clone(),
             why: why.to_string(),
         })?;
-        let text = document::expand(&text, env);
+        let text = document::expand_variables(&text, env);
 
         for document in document::split(&text) {
             let broken = |why| Error::Configuration {

@@ -30,7 +30,7 @@ pub(super) const DEFAULT_NAME: &str = "statestore";
 const KEY_PREFIX: &str = "keyPrefix";
 const PARTITION_BY: &str = "partitionBy";
 const ACTOR_STATE_STORE: &str = "actorStateStore";
-const OUTBOX: &str = "outboxPublishPubsub";
+const OUTBOX_PUBSUB: &str = "outboxPublishPubsub";
 const OUTBOX_TOPIC: &str = "outboxPublishTopic";
 /// Dapr needs these for its outbox, because its events and its state are in two stores.
 const OUTBOX_CARRIER_SETTINGS: [&str; 2] = ["outboxPubsub", "outboxDiscardWhenMissingState"];
@@ -232,7 +232,7 @@ impl StateComponent {
         let is_expected = ignored.iter().all(|name| is_connection_setting(&name));
         let ignored = match ignored.as_slice() {
             [] => String::new(),
-            some => format!(": these settings have no effect: {}", some.join(", ")),
+            names => format!(": these settings have no effect: {}", names.join(", ")),
         };
         let text = format!("{purpose} store {name} ({kind}) is the built-in one{ignored}{hint}");
 
@@ -244,7 +244,7 @@ impl StateComponent {
 
         if self.outbox == Some(StateOutbox::Incomplete) {
             tracing::warn!(
-                "state store {name} refuses transactions: its outbox needs {OUTBOX} and \
+                "state store {name} refuses transactions: its outbox needs {OUTBOX_PUBSUB} and \
                  {OUTBOX_TOPIC}"
             );
         } else if self.outbox.is_some() && self.encryption.is_some() {
@@ -270,13 +270,13 @@ fn parse_outbox(spec: &ComponentSpec, reader: ResourceReader<'_>) -> Option<Stat
     };
     let has_outbox = spec
         .settings()
-        .any(|item| resembles(&item.name, OUTBOX) && names_broker(&item.value));
+        .any(|item| resembles(&item.name, OUTBOX_PUBSUB) && names_broker(&item.value));
 
     let plain = |name: &str| {
         let text = spec.setting(name, reader.env).ok().flatten()?;
         Some(text.trim().to_owned()).filter(|text| !text.is_empty())
     };
-    match (plain(OUTBOX), plain(OUTBOX_TOPIC)) {
+    match (plain(OUTBOX_PUBSUB), plain(OUTBOX_TOPIC)) {
         (Some(pubsub), Some(topic)) => Some(StateOutbox::Topic { pubsub, topic }),
         (Some(_) | None, _) => has_outbox.then_some(StateOutbox::Incomplete),
     }
@@ -311,7 +311,7 @@ fn ignored_settings(spec: &ComponentSpec, has_outbox: bool) -> Vec<String> {
     ];
     if has_outbox {
         known.extend(
-            [OUTBOX, OUTBOX_TOPIC]
+            [OUTBOX_PUBSUB, OUTBOX_TOPIC]
                 .into_iter()
                 .chain(OUTBOX_CARRIER_SETTINGS),
         );
@@ -331,13 +331,15 @@ fn parse_partition_by(
     reader: ResourceReader<'_>,
 ) -> Result<PartitionBy, IgnoreReason> {
     // These are real settings of other Dapr stores, not misspellings.
-    let is_other = |name: &str| {
+    let is_other_setting = |name: &str| {
         ["partition", "partitions", "partitionKey"]
             .iter()
             .any(|known| known.eq_ignore_ascii_case(name))
     };
     let is_misspelled = |name: &&str| {
-        resembles(name, PARTITION_BY) && !name.eq_ignore_ascii_case(PARTITION_BY) && !is_other(name)
+        resembles(name, PARTITION_BY)
+            && !name.eq_ignore_ascii_case(PARTITION_BY)
+            && !is_other_setting(name)
     };
     if let Some(name) = spec
         .settings()

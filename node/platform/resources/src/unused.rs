@@ -30,7 +30,7 @@ impl UnusedResource {
                 format!("{public} ({path})")
             }
             IgnoreReason::BrokenPart(_)
-            | IgnoreReason::Closed(_)
+            | IgnoreReason::DeniesAll(_)
             | IgnoreReason::OtherKind(_)
             | IgnoreReason::UnsupportedPart(_) => return None,
         };

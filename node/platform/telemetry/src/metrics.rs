@@ -4,7 +4,7 @@
 //! Metrics that Dapr also has keep Dapr's names, so that its dashboards and alerts work: see
 //! [`calls`]. The node's own metrics begin with `callboard_`. All have the label `app_id`. The
 //! library `prometheus` counts them and writes the page. Values that the node has anyway are read
-//! when a client requests the page ([`Metrics::compute`]).
+//! when a client requests the page ([`Metrics::register_computed`]).
 //!
 //! Sources: Prometheus' page "Exposition formats" (text format 0.0.4), and Dapr's page "Configure
 //! metrics".
@@ -106,7 +106,7 @@ impl Metrics {
 
     /// Adds metrics that `read` computes for each request of the page. The names that it returns
     /// must be new.
-    pub fn compute(&self, read: impl Fn() -> Vec<MetricFamily> + Send + Sync + 'static) {
+    pub fn register_computed(&self, read: impl Fn() -> Vec<MetricFamily> + Send + Sync + 'static) {
         let desc = |metric: &MetricFamily| {
             Desc::new(
                 metric.name().to_owned(),
@@ -177,11 +177,11 @@ impl Collector for ComputedMetrics {
 
 /// Builds a computed metric without labels.
 pub fn computed(kind: MetricType, name: &str, help: &str, value: f64) -> MetricFamily {
-    computed_by(kind, name, help, [([], value)])
+    computed_with_labels(kind, name, help, [([], value)])
 }
 
 /// Builds a computed metric with a value for each set of labels.
-pub fn computed_by<const LABELS: usize>(
+pub fn computed_with_labels<const LABELS: usize>(
     kind: MetricType,
     name: &str,
     help: &str,
@@ -254,11 +254,11 @@ mod tests {
         let metrics = Metrics::new("", &MetricsSpec::default());
         let count = metrics.register(IntCounter::new("s_total", "A counter."));
         let labels = |kind: &str| [("b", kind.to_owned()), ("a", "\"".to_owned())];
-        metrics.compute(move || {
+        metrics.register_computed(move || {
             let values = [(labels("x"), 1.0), (labels("y"), -2.5)];
             vec![
-                computed_by(MetricType::GAUGE, "g", "A gauge.", values),
-                computed_by(
+                computed_with_labels(MetricType::GAUGE, "g", "A gauge.", values),
+                computed_with_labels(
                     MetricType::GAUGE,
                     "none",
                     "Without samples.",

@@ -84,7 +84,7 @@ pub struct ClockSetForward {
 
 impl ClockSetForward {
     /// Smaller steps are left to time synchronisation.
-    const STEP: Duration = Duration::from_secs(60);
+    const MIN_REPORTED_STEP: Duration = Duration::from_secs(60);
     /// After this time, the clock counts as right.
     const REPORTED_FOR: Duration = Duration::from_secs(3_600);
 
@@ -94,7 +94,7 @@ impl ClockSetForward {
         let (then, wall_then) = *self.before.get_or_insert((now, wall));
         let elapsed = now.saturating_since(then);
         let step = wall.saturating_since(wall_then).saturating_sub(elapsed);
-        if step >= Self::STEP && elapsed < Self::REPORTED_FOR {
+        if step >= Self::MIN_REPORTED_STEP && elapsed < Self::REPORTED_FOR {
             return Some(step);
         }
 

@@ -12,12 +12,12 @@ use callboard_api::NodeContext;
 use callboard_base::tasks::Tasks;
 use callboard_config::readiness::{HttpGetAction, ProbeAction, ProbeScheme, ReadinessProbe};
 use callboard_http::body::Body;
-use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
+use callboard_http::client::http1::{ALWAYS_OPEN, Http1Pool, PoolLimits};
 use callboard_http::client::http2::Http2Pool;
 use callboard_http::client::net::{ServerAddress, TlsTarget};
 use callboard_http::client::tls;
 use callboard_http::grpc::frame;
-use callboard_http::grpc::status::GRPC;
+use callboard_http::grpc::status::GRPC_CONTENT_TYPE;
 use futures_util::future::join_all;
 use http::header::{ACCEPT, CONTENT_TYPE, HOST, LOCATION, TE, USER_AGENT};
 use http::{HeaderName, HeaderValue, Request};
@@ -28,10 +28,10 @@ use url::{Position, Url};
 /// The largest head of a response, and the largest gRPC response, in bytes.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 const POOL_LIMITS: PoolLimits = PoolLimits {
-    connections: 1,
-    idle: 0,
+    max_connections: 1,
+    max_idle: 0,
     idle_timeout: Duration::ZERO,
-    head: MAX_RESPONSE_BYTES,
+    max_head_bytes: MAX_RESPONSE_BYTES,
 };
 const MAX_REDIRECTS: usize = 10;
 /// The `User-Agent` of probes. Apps recognize probes by its prefix, for example to keep them out of
@@ -198,7 +198,7 @@ async fn http_get(mut address: ServerAddress, action: &HttpGetAction) -> anyhow:
 
         let pool = Http1Pool::new(address.clone(), POOL_LIMITS);
         let (head, body) = pool
-            .send(http_request(&url, action)?, OPEN)
+            .send(http_request(&url, action)?, ALWAYS_OPEN)
             .await?
             .into_parts();
         // A connection that closes with unread data is reset, and many servers log that. Only the
@@ -249,14 +249,14 @@ fn http_request(url: &Url, action: &HttpGetAction) -> anyhow::Result<Request<Bod
 /// protobuf's `StringValue` and `Int32Value`.
 async fn grpc_check(address: ServerAddress, service: String, tasks: &Tasks) -> anyhow::Result<()> {
     let request = Request::post("/grpc.health.v1.Health/Check")
-        .header(CONTENT_TYPE, GRPC)
+        .header(CONTENT_TYPE, GRPC_CONTENT_TYPE)
         .header(TE, "trailers")
         .header(USER_AGENT, AGENT)
         .body(Body::full(frame::encode(&service)))?;
 
     let pool = Http2Pool::new(address, MAX_RESPONSE_BYTES, Duration::MAX, tasks.clone())?;
     let response = pool
-        .send(request, OPEN)
+        .send(request, ALWAYS_OPEN)
         .await?
         .into_body()
         .collect(MAX_RESPONSE_BYTES as u64)

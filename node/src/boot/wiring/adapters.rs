@@ -48,9 +48,9 @@ impl LocalOwners for ActorOwners {
         self.0.handed_turns().awaited_count()
     }
 
-    fn set_intact_replica(&self, partition: PartitionId, has_sound_copy: bool) {
+    fn set_intact_replica(&self, partition: PartitionId, has_intact_replica: bool) {
         if let Some(owner) = self.0.get(partition) {
-            owner.set_has_intact_replica(has_sound_copy);
+            owner.set_has_intact_replica(has_intact_replica);
         }
     }
 
@@ -99,7 +99,7 @@ impl GroupOwners for RegistryGroupOwners {
     }
 
     fn owned(&self) -> BTreeMap<String, OwnedPeriod> {
-        self.0.owned(OwnedKind::ConsumerGroup)
+        self.0.ownership_periods(OwnedKind::ConsumerGroup)
     }
 
     fn claim<'a>(&'a self, claims: &'a BTreeSet<NameClaim>) -> BoxFuture<'a, Option<ClaimPreview>> {
@@ -112,6 +112,6 @@ impl GroupOwners for RegistryGroupOwners {
 pub fn hold_setter(actors: Actors) -> HoldSetter {
     Box::new(move |hold| {
         let actors = actors.clone();
-        async move { drop(actors.set_hold(hold).await) }.boxed()
+        async move { drop(actors.set_restore_hold(hold).await) }.boxed()
     })
 }

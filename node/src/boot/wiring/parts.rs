@@ -90,7 +90,7 @@ pub fn registry_context(joined: &JoinedNode, disk: DiskMonitor) -> RegistryConte
         shutdown: shutdown.graceful,
         accounts: joined.local.config.registry.accounts.clone(),
         disk,
-        proxies: joined.local.config.registry.proxies,
+        trusted_proxies: joined.local.config.registry.proxies,
         calls_instances: joined.local.config.registry.calls_instances,
         is_configuration_open: joined.local.config.registry.is_configuration_open,
         app: SidecarCaller {
@@ -129,7 +129,7 @@ pub fn problem_lister(blocks: &BuildingBlocks) -> ProblemLister {
     let pubsub = blocks.pubsub.clone();
     let backup = blocks.backup.continuous.clone();
     Box::new(move |problems: &NodeProblems| {
-        pubsub.list_problems(problems);
+        pubsub.update_problems(problems);
         if let Some(backup) = &backup {
             backup.list_problems(problems);
         }

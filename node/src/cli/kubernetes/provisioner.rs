@@ -84,7 +84,7 @@ pub async fn run(
     let provisioner = SecretProvisioner {
         args,
         access,
-        join_token: None,
+        last_join_token: None,
     };
 
     shutdown
@@ -99,7 +99,7 @@ struct SecretProvisioner {
     args: ProvisionerArgs,
     access: KubernetesAccess,
     /// The join token that was last seen in the release's namespace.
-    join_token: Option<ReleaseJoinToken>,
+    last_join_token: Option<ReleaseJoinToken>,
 }
 
 #[derive(Clone)]
@@ -168,7 +168,7 @@ impl SecretProvisioner {
                             .err(),
                     );
                 }
-                self.join_token = Some(join_token);
+                self.last_join_token = Some(join_token);
             }
             Err(error) => errors.push(error),
         }
@@ -183,7 +183,7 @@ impl SecretProvisioner {
             is_generated: secret.data.get(GENERATED_JOIN_TOKEN) == Some(stored),
         });
         let join_token = stored
-            .or_else(|| self.join_token.clone())
+            .or_else(|| self.last_join_token.clone())
             .unwrap_or_else(|| {
                 tracing::info!("generating a join token for a new cluster");
                 ReleaseJoinToken {

@@ -50,7 +50,7 @@ const CONFIGURATION_FILES: &str = "callboard-configurations";
 /// The variable with the first part of `APP_API_TOKEN`. Its name hides it from secret stores.
 const APP_TOKEN_PREFIX: &str = "CALLBOARD_APP_TOKEN_PREFIX";
 /// The ports of a node that must not move to a free one, with the numbers that Dapr's sidecar has.
-const PORTS: [(&str, &str); 5] = [
+const FIXED_PORTS: [(&str, &str); 5] = [
     ("dapr-http-port", "3500"),
     ("dapr-grpc-port", "50001"),
     ("dapr-internal-grpc-port", "50002"),
@@ -208,9 +208,12 @@ fn port_for(flags: &BTreeMap<&str, String>, flag: &str) -> u16 {
         .unwrap_or_default()
 }
 
-/// Records an error for each of [`PORTS`] that has no fixed number.
+/// Records an error for each of [`FIXED_PORTS`] that has no fixed number.
 fn check_fixed_ports(flags: &BTreeMap<&'static str, String>, annotations: &mut PodAnnotations) {
-    for (flag, _) in PORTS.iter().filter(|(flag, _)| port_for(flags, flag) == 0) {
+    for (flag, _) in FIXED_PORTS
+        .iter()
+        .filter(|(flag, _)| port_for(flags, flag) == 0)
+    {
         annotations
             .errors
             .add(format!("--{flag}"), "a pod needs a fixed port");
@@ -224,10 +227,10 @@ fn has_sidecar(pod: &PodSpec) -> bool {
 }
 
 /// Builds the `ports` of the sidecar container.
-fn container_ports(peer: u16, metrics_port: Option<u16>) -> Vec<Value> {
+fn container_ports(peer_port: u16, metrics_port: Option<u16>) -> Vec<Value> {
     let mut ports = vec![
-        json!({ "name": "dapr-internal", "containerPort": peer }),
-        json!({ "name": "dapr-gossip", "containerPort": peer, "protocol": "UDP" }),
+        json!({ "name": "dapr-internal", "containerPort": peer_port }),
+        json!({ "name": "dapr-gossip", "containerPort": peer_port, "protocol": "UDP" }),
     ];
     ports.extend(metrics_port.map(|port| json!({ "name": "dapr-metrics", "containerPort": port })));
     ports
@@ -257,7 +260,7 @@ fn flags_from_annotations(
     annotations: &mut PodAnnotations,
     pod_name: &str,
 ) -> BTreeMap<&'static str, String> {
-    let mut flags = BTreeMap::from(PORTS.map(|(flag, port)| (flag, port.to_owned())));
+    let mut flags = BTreeMap::from(FIXED_PORTS.map(|(flag, port)| (flag, port.to_owned())));
     flags.insert("data-dir", format!("{DATA_PATH}/node"));
     for (name, flag) in FLAG_ANNOTATIONS {
         flags.extend(
@@ -333,21 +336,21 @@ fn add_volumes(
     flags: &mut BTreeMap<&'static str, String>,
 ) -> Vec<Value> {
     let mut mounts = annotations.mounts();
-    let mut add = |name: &str, kind: &str, source: Value, path: &str| {
+    let mut add_volume = |name: &str, kind: &str, source: Value, path: &str| {
         pod.volumes.push(json!({ "name": name, kind: source }));
         mounts.push(json!({ "name": name, "mountPath": path }));
     };
-    add("callboard-data", "emptyDir", json!({}), DATA_PATH);
+    add_volume("callboard-data", "emptyDir", json!({}), DATA_PATH);
 
     // A pod waits for files that it has named: they may have the rules that guard its app.
     let config_map = annotations.text("callboard/resources");
     let files = json!({ "name": config_map.as_deref().unwrap_or(RESOURCE_FILES), "optional": config_map.is_none() });
-    add(RESOURCE_FILES, "configMap", files, RESOURCES_PATH);
+    add_volume(RESOURCE_FILES, "configMap", files, RESOURCES_PATH);
     flags.insert("resources-path", RESOURCES_PATH.to_owned());
 
     if let Some(name) = annotations.text("dapr.io/config") {
         let items = json!([{ "key": format!("{name}.yaml"), "path": "config.yaml" }]);
-        add(
+        add_volume(
             CONFIGURATION_FILES,
             "configMap",
             json!({ "name": CONFIGURATION_FILES, "items": items }),
@@ -357,7 +360,7 @@ fn add_volumes(
     }
 
     if let Some(path) = flags.get("unix-domain-socket") {
-        add(
+        add_volume(
             "callboard-sockets",
             "emptyDir",
             json!({ "medium": "Memory" }),
@@ -380,7 +383,7 @@ fn add_variables(
     settings: &SidecarSettings,
     nonce: &str,
 ) -> Vec<Value> {
-    let mut env = node_variables(annotations, settings);
+    let mut node_env = node_variables(annotations, settings);
 
     let flag_variables = [
         ("APP_ID", "app-id"),
@@ -416,13 +419,13 @@ fn add_variables(
             .map(|secret| secret_variable(name, &secret, "token"));
         // Both sides need the same token, so one that either side already has takes precedence over
         // the chart's.
-        let mut existing = env.iter().chain(apps.iter().flat_map(|app| &app.env));
+        let mut existing = node_env.iter().chain(apps.iter().flat_map(|app| &app.env));
         let existing = existing.find(|variable| variable["name"] == name).cloned();
         let token = from_annotation
             .or(existing)
             .map_or(from_chart, |custom| vec![custom]);
-        env.retain(|variable| variable["name"] != name);
-        env.extend(token.clone());
+        node_env.retain(|variable| variable["name"] != name);
+        node_env.extend(token.clone());
         app_env.extend(token);
     }
 
@@ -438,7 +441,7 @@ fn add_variables(
             .chain(std::mem::take(&mut app.env))
             .collect();
     }
-    env
+    node_env
 }
 
 /// Returns the node's fixed variables, followed by those from the annotations.
@@ -516,19 +519,22 @@ fn resources(
 fn add_labels(
     pod: &mut PodMetadata,
     app_id: &str,
-    metrics: Option<u16>,
+    metrics_port: Option<u16>,
     settings: &SidecarSettings,
 ) {
     let labels = [
         ("callboard/sidecar-of", settings.release.clone()),
         ("dapr.io/app-id", app_id.to_owned()),
         ("dapr.io/sidecar-injected", "true".to_owned()),
-        ("dapr.io/metrics-enabled", metrics.is_some().to_string()),
+        (
+            "dapr.io/metrics-enabled",
+            metrics_port.is_some().to_string(),
+        ),
     ];
     pod.labels
         .extend(labels.map(|(name, value)| (name.to_owned(), value)));
 
-    if let Some(port) = metrics
+    if let Some(port) = metrics_port
         && !pod
             .annotations
             .keys()

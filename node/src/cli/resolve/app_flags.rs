@@ -96,8 +96,8 @@ fn app_protocol(reader: &mut FlagReader<'_>) -> AppProtocol {
 
 fn health(reader: &mut FlagReader<'_>) -> Option<HealthCheck> {
     let default = HealthCheck::default();
-    let interval: i64 = reader.number("app-health-probe-interval", 0);
-    let timeout: i64 = reader.number("app-health-probe-timeout", 0);
+    let interval_seconds: i64 = reader.number("app-health-probe-interval", 0);
+    let timeout_millis: i64 = reader.number("app-health-probe-timeout", 0);
     let threshold: i64 = reader.number("app-health-threshold", 0);
     let path = reader
         .flags
@@ -112,8 +112,8 @@ fn health(reader: &mut FlagReader<'_>) -> Option<HealthCheck> {
     let positive = |n: i64| u64::try_from(n).ok().filter(|n| *n > 0);
     let health = HealthCheck {
         path,
-        interval: positive(interval).map_or(default.interval, Duration::from_secs),
-        timeout: positive(timeout).map_or(default.timeout, Duration::from_millis),
+        interval: positive(interval_seconds).map_or(default.interval, Duration::from_secs),
+        timeout: positive(timeout_millis).map_or(default.timeout, Duration::from_millis),
         threshold: positive(threshold)
             .map_or(default.threshold, |n| u32::try_from(n).unwrap_or(u32::MAX)),
     };
@@ -136,12 +136,12 @@ fn health(reader: &mut FlagReader<'_>) -> Option<HealthCheck> {
 
 /// Whether the node queries the app for its configuration, and for its subscriptions.
 fn init_endpoints(reader: &mut FlagReader<'_>) -> (bool, bool) {
-    let mut config = true;
-    let mut subscriptions = true;
+    let mut read_config = true;
+    let mut read_subscriptions = true;
     for endpoint in reader.flags.list("disable-init-endpoints") {
         match endpoint.as_str() {
-            "config" => config = false,
-            "subscribe" => subscriptions = false,
+            "config" => read_config = false,
+            "subscribe" => read_subscriptions = false,
             other => {
                 reader.errors.add(
                     format!("--disable-init-endpoints {other}"),
@@ -150,5 +150,5 @@ fn init_endpoints(reader: &mut FlagReader<'_>) -> (bool, bool) {
             }
         }
     }
-    (config, subscriptions)
+    (read_config, read_subscriptions)
 }

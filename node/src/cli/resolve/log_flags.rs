@@ -25,7 +25,7 @@ pub(super) fn log_settings(reader: &mut FlagReader<'_>, app_id: &str) -> logging
         }
     };
 
-    let json = match reader.flags.text("log-format") {
+    let is_json = match reader.flags.text("log-format") {
         None => reader.switch("log-as-json", false),
         Some("json") => true,
         Some("text") => false,
@@ -38,7 +38,7 @@ pub(super) fn log_settings(reader: &mut FlagReader<'_>, app_id: &str) -> logging
     logging::LogSettings {
         level,
         format: match reader.program {
-            _ if json => logging::LogFormat::Json,
+            _ if is_json => logging::LogFormat::Json,
             ProgramName::Callboard => logging::LogFormat::Text,
             ProgramName::Dapr | ProgramName::Daprd => logging::LogFormat::Logfmt,
         },
@@ -48,7 +48,7 @@ pub(super) fn log_settings(reader: &mut FlagReader<'_>, app_id: &str) -> logging
         },
         app_id: app_id.to_owned(),
         filter: reader.env.get("CALLBOARD_LOG").map(str::to_owned),
-        shared: None,
+        shared_console: None,
     }
 }
 

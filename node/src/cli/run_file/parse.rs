@@ -47,7 +47,7 @@ const FIELDS: &[(&str, &str)] = &[
 ];
 /// Flags with paths: their fields, and the file in the app's directory that is used if there is no
 /// field.
-const PATHS: &[(&str, &[&str], &str)] = &[
+const PATH_FLAGS: &[(&str, &[&str], &str)] = &[
     (
         "resources-path",
         &["resourcesPath", "resourcesPaths"],
@@ -183,7 +183,7 @@ fn parse_app(common: &Map<String, Value>, app: &Value, base: &Path) -> anyhow::R
         {
             if SECURITY_FIELDS
                 .iter()
-                .any(|guard| callboard_resources::resembles(field, guard))
+                .any(|security_field| callboard_resources::resembles(field, security_field))
             {
                 bail!("{field} of {app_id} has no effect: a run file has no such field");
             }
@@ -262,7 +262,7 @@ fn path_flags(
         };
 
     let mut flags = Vec::new();
-    for (flag, fields, default_path) in PATHS {
+    for (flag, fields, default_path) in PATH_FLAGS {
         let mut resolved = paths_in(app, dir, fields);
         if resolved.is_empty() {
             resolved.extend(Some(dir.join(default_path)).filter(|path| path.exists()));
@@ -289,7 +289,9 @@ pub(super) fn resolve_path(directory: &Path, path: &str) -> PathBuf {
 }
 
 fn is_path_field(field: &str) -> bool {
-    PATHS.iter().any(|(_, fields, _)| fields.contains(&field))
+    PATH_FLAGS
+        .iter()
+        .any(|(_, fields, _)| fields.contains(&field))
 }
 
 fn to_object(value: Option<&Value>) -> Map<String, Value> {

@@ -33,14 +33,14 @@ pub fn restore_literals(file: &mut Map<String, Value>, yaml: &str) {
     let Ok(literals) = serde_yaml_ng::from_str::<FileVariables>(yaml) else {
         return;
     };
-    let put = |section: &mut Value, literals: SectionVariables| {
+    let replace_env = |section: &mut Value, literals: SectionVariables| {
         if let Some(env) = section.get_mut("env") {
             *env = literals.env.0;
         }
     };
 
     if let Some(common) = file.get_mut("common") {
-        put(common, literals.common);
+        replace_env(common, literals.common);
     }
     let apps = file
         .get_mut("apps")
@@ -48,7 +48,7 @@ pub fn restore_literals(file: &mut Map<String, Value>, yaml: &str) {
         .into_iter()
         .flatten();
     apps.zip(literals.apps)
-        .for_each(|(app, literals)| put(app, literals));
+        .for_each(|(app, literals)| replace_env(app, literals));
 }
 
 impl<'de> Deserialize<'de> for LiteralTexts {

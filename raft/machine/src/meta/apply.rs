@@ -35,10 +35,10 @@ impl MetaState {
     /// Applies one command and returns the keys of the rows that changed. Never panics; a rejected
     /// command changes nothing.
     pub fn apply(&mut self, command: &MetaCommand) -> (MetaResponse, Vec<MetaKey>) {
-        let next_replica = self.next_replica;
-        let recovery_generation = self.recovery_generation;
-        let protocol = self.protocol;
-        let keys_version = self.keys_version();
+        let old_next_replica = self.next_replica;
+        let old_recovery_generation = self.recovery_generation;
+        let old_protocol = self.protocol;
+        let old_keys_version = self.keys_version();
 
         let applied = match command {
             MetaCommand::Bootstrap {
@@ -90,25 +90,27 @@ impl MetaState {
                 current,
                 token,
             } => self.set_keys(*version, *current, *token),
-            MetaCommand::FinishUpgrade { protocol } => self.finish_upgrade(*protocol),
+            MetaCommand::FinishUpgrade {
+                protocol: old_protocol,
+            } => self.finish_upgrade(*old_protocol),
         };
 
         debug_assert!(
-            self.next_replica >= next_replica,
+            self.next_replica >= old_next_replica,
             "a replica id never becomes free again"
         );
         debug_assert!(
-            self.recovery_generation >= recovery_generation,
+            self.recovery_generation >= old_recovery_generation,
             "the recovery generation never falls"
         );
-        debug_assert!(self.protocol >= protocol, "the protocol never falls");
+        debug_assert!(self.protocol >= old_protocol, "the protocol never falls");
         debug_assert!(
-            self.keys_version() >= keys_version,
+            self.keys_version() >= old_keys_version,
             "older keys never come back"
         );
 
         match applied {
-            Ok(dirty) => (MetaResponse::Done, dirty),
+            Ok(changed) => (MetaResponse::Done, changed),
             Err(rejection) => (MetaResponse::Rejected(rejection), Vec::new()),
         }
     }
@@ -238,14 +240,17 @@ impl MetaState {
             });
         }
 
-        let mut held = stored.replicas.clone();
+        let mut existing = stored.replicas.clone();
         if !stored.is_settled() {
-            held.extend(&stored.former);
+            existing.extend(&stored.former);
         }
         self.check_placement(replicas)?;
 
-        let is_held =
-            |placed: &ReplicaPlacement| held.iter().any(|held| held.is_same_replica(placed));
+        let is_existing = |placed: &ReplicaPlacement| {
+            existing
+                .iter()
+                .any(|existing| existing.is_same_replica(placed))
+        };
         // The replica that formed the meta group has a fixed id, which `next_replica` does not
         // count.
         let is_bootstrap_replica = |placed: &ReplicaPlacement| {
@@ -254,7 +259,7 @@ impl MetaState {
         let new_replicas: Vec<_> = replicas
             .iter()
             .copied()
-            .filter(|placed| !is_held(placed) && !is_bootstrap_replica(placed))
+            .filter(|placed| !is_existing(placed) && !is_bootstrap_replica(placed))
             .collect();
         let next_replica = self.check_new_replicas(&new_replicas)?;
         debug_assert!(
@@ -270,15 +275,19 @@ impl MetaState {
         let row = self.row_mut(group)?;
         row.version = version;
         row.replicas = replicas.to_vec();
-        held.retain(|held| !replicas.iter().any(|placed| placed.is_same_replica(held)));
-        row.former = held;
+        existing.retain(|existing| {
+            !replicas
+                .iter()
+                .any(|placed| placed.is_same_replica(existing))
+        });
+        row.former = existing;
 
-        let mut dirty = vec![row_key(group)];
+        let mut changed = vec![row_key(group)];
         if next_replica != self.next_replica {
             self.next_replica = next_replica;
-            dirty.push(MetaKey::Cluster);
+            changed.push(MetaKey::Cluster);
         }
-        Ok(dirty)
+        Ok(changed)
     }
 
     fn mark_settled(&mut self, group: GroupId, version: u64) -> AppliedRows {
@@ -336,7 +345,9 @@ impl MetaState {
         self.recovery_generation = generation;
         // The lost majority may have committed entries that this log lacks, and may have given out
         // replica ids in them.
-        self.next_replica = self.next_replica.saturating_add(limits::REPLICAS_FORGOTTEN);
+        self.next_replica = self
+            .next_replica
+            .saturating_add(limits::REPLICA_IDS_SKIPPED_BY_RECOVERY);
         Ok(vec![MetaKey::Cluster])
     }
 
@@ -416,11 +427,11 @@ impl MetaState {
             .iter()
             .map(|actor_type| (namespace.to_owned(), actor_type.clone()))
             .collect();
-        let unknown: Vec<_> = keys
+        let new_types: Vec<_> = keys
             .into_iter()
             .filter(|key| !self.types.contains_key(key))
             .collect();
-        if self.types.len().saturating_add(unknown.len()) > limits::MAX_TYPES {
+        if self.types.len().saturating_add(new_types.len()) > limits::MAX_TYPES {
             return Err(MetaRejection::TooMany {
                 what: "actor types".into(),
                 limit: limits::MAX_TYPES,
@@ -428,8 +439,8 @@ impl MetaState {
         }
 
         self.types
-            .extend(unknown.iter().map(|key| (key.clone(), app_id.to_owned())));
-        Ok(unknown
+            .extend(new_types.iter().map(|key| (key.clone(), app_id.to_owned())));
+        Ok(new_types
             .into_iter()
             .map(|(namespace, actor_type)| MetaKey::Type {
                 namespace,

@@ -4,7 +4,9 @@ use callboard_types::{ClusterId, GroupId, NodeId, PartitionId, ReplicaId, Timest
 use proptest::prelude::*;
 
 use super::*;
-use crate::limits::{MAX_META_NAME_BYTES, MAX_PLACEMENTS, MAX_REPLICAS, REPLICAS_FORGOTTEN};
+use crate::limits::{
+    MAX_META_NAME_BYTES, MAX_PLACEMENTS, MAX_REPLICAS, REPLICA_IDS_SKIPPED_BY_RECOVERY,
+};
 
 fn settings() -> ClusterSettings {
     ClusterSettings {
@@ -549,11 +551,11 @@ fn ids_that_a_lost_majority_may_have_given_out_are_not_given_out_again() {
     let mut state = cluster();
     let before = state.next_replica;
     accept(&mut state, &MetaCommand::RaiseGeneration { generation: 3 });
-    assert_eq!(state.next_replica, before + REPLICAS_FORGOTTEN);
+    assert_eq!(state.next_replica, before + REPLICA_IDS_SKIPPED_BY_RECOVERY);
     accept(&mut state, &MetaCommand::RaiseGeneration { generation: 3 });
     assert_eq!(
         state.next_replica,
-        before + REPLICAS_FORGOTTEN,
+        before + REPLICA_IDS_SKIPPED_BY_RECOVERY,
         "a repeat changes nothing"
     );
 }

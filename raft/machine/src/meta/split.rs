@@ -50,13 +50,13 @@ impl MetaState {
 
     /// The split that the leader of a partition with this range must commit before it claims.
     pub fn due_split(&self, range: HashRange) -> Option<SplitCommand> {
-        let planned = self.partition_map().range(range.partition).modulus;
+        let table_modulus = self.partition_map().range(range.partition).modulus;
         let recovery_generation = self.recovery_generation;
-        if range.modulus < planned {
+        if range.modulus < table_modulus {
             // The leader has not applied the split yet, and this changes nothing. Or a recovery has
             // chosen an older replica.
             return Some(SplitCommand {
-                modulus: planned,
+                modulus: table_modulus,
                 forks: false,
                 recovery_generation,
             });
@@ -66,7 +66,7 @@ impl MetaState {
             .running_split()
             .is_some_and(|(parent, _)| parent == range);
         is_due.then_some(SplitCommand {
-            modulus: 2 * planned,
+            modulus: 2 * table_modulus,
             forks: true,
             recovery_generation,
         })

@@ -218,8 +218,8 @@ fn apply_actor<T: PartitionRows>(
     index: u64,
     command: &ActorCommand,
 ) -> Result<ApplyOutcome, T::Error> {
-    if let Some(fenced) = fenced(tables, command.epoch)? {
-        return Ok(ApplyOutcome::without_effects(fenced));
+    if let Some(refusal) = fenced(tables, command.epoch)? {
+        return Ok(ApplyOutcome::without_effects(refusal));
     }
     if let Some(response) = deduplicate_write(tables, command)? {
         return Ok(ApplyOutcome::without_effects(response));

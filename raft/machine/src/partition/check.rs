@@ -192,8 +192,8 @@ fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
 
 /// Checks a reminder's data and schedule strings, and returns their size in bytes.
 fn check_spec(spec: &ReminderSpec) -> Result<usize, LimitExceeded> {
-    let data = spec.data.as_ref().map_or(0, |data| data.len());
-    check_limit("reminder data", data, MAX_REMINDER_DATA_BYTES)?;
+    let data_bytes = spec.data.as_ref().map_or(0, |data_bytes| data_bytes.len());
+    check_limit("reminder data", data_bytes, MAX_REMINDER_DATA_BYTES)?;
     check_limit(
         "reminder due time",
         spec.due_time.len(),
@@ -202,7 +202,7 @@ fn check_spec(spec: &ReminderSpec) -> Result<usize, LimitExceeded> {
     check_limit("reminder period", spec.period.len(), MAX_TIME_TEXT_BYTES)?;
     check_limit("reminder ttl", spec.ttl.len(), MAX_TIME_TEXT_BYTES)?;
 
-    Ok(data + spec.due_time.len() + spec.period.len() + spec.ttl.len())
+    Ok(data_bytes + spec.due_time.len() + spec.period.len() + spec.ttl.len())
 }
 
 #[cfg(test)]

@@ -121,7 +121,7 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
                 key,
                 revision: expected,
             } => {
-                let revision = self.revision(key)?;
+                let revision = self.visible_revision(key)?;
                 if revision != *expected {
                     return Ok(Err(CommandRejection::Unexpected {
                         key: key.clone(),
@@ -137,7 +137,7 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
             } => {
                 return self.put_reminder(position, name, spec, *due, *overwrite);
             }
-            ActorOp::DeleteReminder { name } => self.touch(position, name)?.after = None,
+            ActorOp::DeleteReminder { name } => self.stage_reminder(position, name)?.after = None,
             ActorOp::ReminderFired {
                 name,
                 reminder_version,
@@ -226,7 +226,7 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
 
     /// Returns the revision of the key's visible value. The clock is never below the stored one, so
     /// that an expired value stays expired.
-    fn revision(&self, key: &str) -> Result<Option<u64>, T::Error> {
+    fn visible_revision(&self, key: &str) -> Result<Option<u64>, T::Error> {
         let value = match self.changes.state.get(key) {
             Some(changed) => changed.clone(),
             None if self.changes.deletes_actor => None,
@@ -250,7 +250,7 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         let reminder_version = self.index;
         let registered = self.command.now;
 
-        let change = self.touch(position, name)?;
+        let change = self.stage_reminder(position, name)?;
         if change.after.is_some() && !overwrite {
             return Ok(Err(CommandRejection::ReminderExists {
                 name: name.to_owned(),
@@ -276,7 +276,7 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         position: u32,
         reported: &ReportedOccurrence<'_>,
     ) -> Result<(), T::Error> {
-        let change = self.touch(position, reported.name)?;
+        let change = self.stage_reminder(position, reported.name)?;
         if let Some(reminder) = change
             .after
             .take_if(|reminder| reported.is_pending_in(reminder))
@@ -294,7 +294,7 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         reported: &ReportedOccurrence<'_>,
         reason: &str,
     ) -> Result<(), T::Error> {
-        let change = self.touch(position, reported.name)?;
+        let change = self.stage_reminder(position, reported.name)?;
         let Some(mut reminder) = change
             .after
             .take_if(|reminder| reported.is_pending_in(reminder))
@@ -348,7 +348,11 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
 
     /// Returns the reminder as the earlier operations have left it, for the operation at `position`
     /// to change.
-    fn touch(&mut self, position: u32, name: &str) -> Result<&mut ReminderChange, T::Error> {
+    fn stage_reminder(
+        &mut self,
+        position: u32,
+        name: &str,
+    ) -> Result<&mut ReminderChange, T::Error> {
         let change = match self.changes.reminders.entry(name.to_owned()) {
             Entry::Occupied(change) => change.into_mut(),
             Entry::Vacant(slot) => {
@@ -461,7 +465,7 @@ fn write_reminders<T: PartitionRows>(
     Ok(effects)
 }
 
-/// Stores dropped firings, keeping only the newest [`limits::MAX_DROPPED`] rows of the partition.
+/// Stores dropped firings, keeping only the newest [`limits::MAX_DROPPED_FIRINGS`] rows of the partition.
 fn push_dropped<T: PartitionRows>(
     tables: &mut T,
     index: u64,
@@ -471,7 +475,7 @@ fn push_dropped<T: PartitionRows>(
         tables.push_dropped(index, position, firing)?;
     }
 
-    for _ in limits::MAX_DROPPED..tables.dropped_len()? {
+    for _ in limits::MAX_DROPPED_FIRINGS..tables.dropped_len()? {
         tables.pop_oldest_dropped()?;
     }
     Ok(())

@@ -43,10 +43,10 @@ impl KeyDraft {
             return Ok(Ok(()));
         };
 
-        let keys_actor = idempotency_storage_key(target);
+        let storage_key = idempotency_storage_key(target);
         let clock = now.max(tables.clock()?);
         if let Some(row) = self
-            .row(tables, &keys_actor, &key.id)?
+            .row(tables, &storage_key, &key.id)?
             .filter(|row| is_visible(row, clock))
         {
             let is_repeated = UsedKey::decode(&row).is_repeated_by(key);
@@ -57,7 +57,8 @@ impl KeyDraft {
             }));
         }
 
-        let mut usage = KeyUsage::decode(self.row(tables, &keys_actor, USAGE_KEY)?.as_ref(), clock);
+        let mut usage =
+            KeyUsage::decode(self.row(tables, &storage_key, USAGE_KEY)?.as_ref(), clock);
         if usage.keys() >= *max_keys {
             return Ok(Err(KeyRefusal::Full));
         }
@@ -86,13 +87,13 @@ impl KeyDraft {
     fn row<T: PartitionRows>(
         &self,
         tables: &T,
-        keys_actor: &ActorKey,
+        storage_key: &ActorKey,
         key: &str,
     ) -> Result<Option<StateValue>, T::Error> {
         match self.rows.get(key) {
             Some(changed) => Ok(Some(changed.clone())),
             None if self.forgets_all => Ok(None),
-            None => tables.state(keys_actor, key),
+            None => tables.state(storage_key, key),
         }
     }
 

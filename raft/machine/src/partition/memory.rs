@@ -153,7 +153,7 @@ impl PartitionRows for MemoryTables {
     }
 
     fn delete_state(&mut self, actor: &ActorKey, key: &str) -> Result<(), Infallible> {
-        remove_inner(&mut self.state, actor, key);
+        remove_actor_row(&mut self.state, actor, key);
         Ok(())
     }
 
@@ -216,7 +216,7 @@ impl PartitionRows for MemoryTables {
     }
 
     fn delete_reminder(&mut self, actor: &ActorKey, name: &str) -> Result<(), Infallible> {
-        if let Some(old) = remove_inner(&mut self.reminders, actor, name) {
+        if let Some(old) = remove_actor_row(&mut self.reminders, actor, name) {
             self.due.remove(&(old.due, actor.clone(), name.to_owned()));
         }
         Ok(())
@@ -265,7 +265,7 @@ impl PartitionRows for MemoryTables {
 }
 
 /// Removes one row of an actor, and the actor's map if that leaves it empty.
-fn remove_inner<V>(
+fn remove_actor_row<V>(
     rows: &mut BTreeMap<ActorKey, BTreeMap<String, V>>,
     actor: &ActorKey,
     name: &str,

@@ -6,7 +6,7 @@ use super::samples::*;
 use super::{
     ActorOp, CommandRejection, DroppedFiring, PartitionEffect, PartitionResponse, StoredReminder,
 };
-use crate::limits::{MAX_DROP_DATA_BYTES, MAX_DROP_REASON_BYTES, MAX_DROPPED};
+use crate::limits::{MAX_DROP_DATA_BYTES, MAX_DROP_REASON_BYTES, MAX_DROPPED_FIRINGS};
 
 fn set(name: &str, reminder: StoredReminder) -> PartitionEffect {
     PartitionEffect::ReminderSet {
@@ -309,16 +309,16 @@ fn the_newest_dropped_firings_are_kept() {
             .map(|n| dropped("nap", reminder_version, n, Some(6)))
             .collect()
     };
-    partition.run(drops(1, MAX_DROPPED));
-    partition.run(drops(MAX_DROPPED, MAX_DROPPED + 3));
+    partition.run(drops(1, MAX_DROPPED_FIRINGS));
+    partition.run(drops(MAX_DROPPED_FIRINGS, MAX_DROPPED_FIRINGS + 3));
     let kept: Vec<_> = partition
         .tables
         .dropped_rows()
         .map(|row| row.occurrence)
         .collect();
-    assert_eq!(kept, Vec::from_iter(3..MAX_DROPPED + 3));
+    assert_eq!(kept, Vec::from_iter(3..MAX_DROPPED_FIRINGS + 3));
     // One command drops more firings than the partition keeps.
-    partition.run(drops(MAX_DROPPED + 3, 3 * MAX_DROPPED + 1));
+    partition.run(drops(MAX_DROPPED_FIRINGS + 3, 3 * MAX_DROPPED_FIRINGS + 1));
     let kept: Vec<_> = partition
         .tables
         .dropped_rows()
@@ -326,7 +326,7 @@ fn the_newest_dropped_firings_are_kept() {
         .collect();
     assert_eq!(
         kept,
-        Vec::from_iter(2 * MAX_DROPPED + 1..3 * MAX_DROPPED + 1)
+        Vec::from_iter(2 * MAX_DROPPED_FIRINGS + 1..3 * MAX_DROPPED_FIRINGS + 1)
     );
 }
 

@@ -42,7 +42,7 @@ pub(crate) struct TopicDraft {
     /// The marks of the command's actor, by key.
     marks: BTreeMap<String, StateValue>,
     /// Whether the last `Guard` failed, so that shard operations are skipped.
-    is_outdated: bool,
+    has_failed_guard: bool,
 }
 
 /// The changes of one shard.
@@ -100,7 +100,7 @@ impl TopicDraft {
             return self.mark_seen(tables, command, mark_key(shard, group), stamp);
         }
 
-        if self.is_outdated && !matches!(op, TopicOp::Guard { .. }) {
+        if self.has_failed_guard && !matches!(op, TopicOp::Guard { .. }) {
             return Ok(Ok(()));
         }
 
@@ -142,7 +142,7 @@ impl TopicDraft {
                 reason,
             } => edit.park(group, *position, *attempts, reason)?,
             TopicOp::Redeliver { group, position } => edit.redeliver(group, *position)?,
-            TopicOp::Label(letter) => edit.label(letter)?,
+            TopicOp::Label(letter) => edit.label_dead_letter(letter)?,
             TopicOp::SendBack { position } => {
                 self.send_back(tables, shard, *position, command.now)?
             }
@@ -155,7 +155,7 @@ impl TopicDraft {
                 group,
                 generation,
                 position,
-            } => self.is_outdated = !edit.is_current(group, *generation, *position)?,
+            } => self.has_failed_guard = !edit.is_current(group, *generation, *position)?,
             TopicOp::Bind { group, target } => edit.bind(group, *target)?,
             TopicOp::ShareStart {
                 topic,

@@ -93,17 +93,17 @@ fn a_follower_catches_up_with_its_source_by_entries() {
         matches!(&update, MetaUpdate::Entries { entries, upto: 2, .. } if entries.len() == 2),
         "{update:?}"
     );
-    let fed = follower.feed(update.clone()).unwrap().unwrap();
+    let fed = follower.apply_update(update.clone()).unwrap().unwrap();
     assert_eq!((fed.before, fed.position), (at(0, 0), at(0, 2)));
     assert_eq!(*follower.state(), source.state);
     // The same update again changes nothing, and the source has nothing more.
-    assert!(follower.feed(update).unwrap().is_none());
+    assert!(follower.apply_update(update).unwrap().is_none());
     assert_eq!(source.update(follower.position()), None);
     // An entry without a command only changes the position.
     let watch = follower.watch();
     source.apply(5, &[]);
     follower
-        .feed(source.update(follower.position()).unwrap())
+        .apply_update(source.update(follower.position()).unwrap())
         .unwrap();
     assert_eq!(
         (follower.position(), watch.has_changed().unwrap()),
@@ -111,7 +111,7 @@ fn a_follower_catches_up_with_its_source_by_entries() {
     );
     source.apply(6, &[(6, put(2, "b"))]);
     follower
-        .feed(source.update(follower.position()).unwrap())
+        .apply_update(source.update(follower.position()).unwrap())
         .unwrap();
     assert_eq!(
         (
@@ -122,7 +122,7 @@ fn a_follower_catches_up_with_its_source_by_entries() {
     );
     // The follower passes on the entries that it has received.
     let next = MetaPublisher::default();
-    next.feed(
+    next.apply_update(
         follower
             .current
             .lock()
@@ -142,14 +142,14 @@ fn a_follower_that_is_far_behind_is_sent_the_whole_state() {
     let follower = MetaPublisher::default();
     let update = source.update(at(0, 2)).unwrap();
     assert!(matches!(update, MetaUpdate::Snapshot { .. }));
-    let fed = follower.feed(update).unwrap().unwrap();
+    let fed = follower.apply_update(update).unwrap().unwrap();
     assert!(fed.dirty.is_none());
     assert_eq!(
         (follower.position(), &*follower.state()),
         (source.publisher.position(), &source.state)
     );
     // While the source still keeps the entries, it sends entries.
-    let reach = source.publisher.current.lock().from;
+    let reach = source.publisher.current.lock().tail_after;
     assert!(matches!(
         source.update(at(0, reach)),
         Some(MetaUpdate::Entries { .. })
@@ -169,7 +169,7 @@ fn an_update_that_leaves_a_gap_is_refused() {
         upto: 5,
     };
     assert!(matches!(
-        follower.feed(gap),
+        follower.apply_update(gap),
         Err(FeedError::Gap { has: 0, needs: 4 })
     ));
     assert_eq!(
@@ -177,13 +177,15 @@ fn an_update_that_leaves_a_gap_is_refused() {
         (at(0, 0), &MetaState::default())
     );
     // From an update that overlaps, only the later entries are taken.
-    follower.feed(source().update(at(0, 0)).unwrap()).unwrap();
+    follower
+        .apply_update(source().update(at(0, 0)).unwrap())
+        .unwrap();
     let overlap = MetaUpdate::Entries {
         after: 1,
         entries: vec![(2, put(7, "x")), (3, put(3, "c"))],
         upto: 3,
     };
-    follower.feed(overlap).unwrap();
+    follower.apply_update(overlap).unwrap();
     assert_eq!(
         follower
             .state()
@@ -199,18 +201,20 @@ fn an_update_that_leaves_a_gap_is_refused() {
 fn after_a_recovery_a_follower_takes_the_state_of_the_recovered_cluster_and_refuses_the_former() {
     let mut source = source();
     let follower = MetaPublisher::default();
-    follower.feed(source.update(at(0, 0)).unwrap()).unwrap();
+    follower
+        .apply_update(source.update(at(0, 0)).unwrap())
+        .unwrap();
     // The follower has seen entries that the recovery has lost.
     let lost = MetaUpdate::Entries {
         after: 2,
         entries: vec![(3, put(9, "lost")), (8, put(8, "lost"))],
         upto: 8,
     };
-    follower.feed(lost).unwrap();
+    follower.apply_update(lost).unwrap();
     source.apply(4, &[(4, raise(1))]);
     let update = source.update(follower.position()).unwrap();
     assert!(matches!(update, MetaUpdate::Snapshot { index: 4, .. }));
-    follower.feed(update).unwrap();
+    follower.apply_update(update).unwrap();
     assert_eq!(
         (follower.position(), &*follower.state()),
         (at(1, 4), &source.state)
@@ -221,7 +225,7 @@ fn after_a_recovery_a_follower_takes_the_state_of_the_recovered_cluster_and_refu
     assert_eq!(stale.current.lock().update_after(follower.position()), None);
     let snapshot = stale.current.lock().update_after(at(0, 0)).unwrap();
     assert!(matches!(
-        follower.feed(snapshot),
+        follower.apply_update(snapshot),
         Err(FeedError::Generation { given: 0, seen: 1 })
     ));
     assert_eq!(*follower.state(), source.state);
@@ -232,7 +236,9 @@ fn a_replica_behind_the_publisher_changes_nothing_until_it_has_caught_up() {
     let mut ahead = source();
     ahead.apply(6, &[(5, put(2, "b")), (6, put(3, "c"))]);
     let publisher = MetaPublisher::default();
-    publisher.feed(ahead.update(at(0, 0)).unwrap()).unwrap();
+    publisher
+        .apply_update(ahead.update(at(0, 0)).unwrap())
+        .unwrap();
     // A replica that was created here replays the log from its beginning.
     let mut replica = Source {
         publisher,
@@ -274,9 +280,9 @@ fn the_commands_kept_for_followers_are_limited_in_bytes_too() {
         source.apply(index, &[(index, Arc::new(register))]);
     }
     let known = source.publisher.current.lock();
-    assert!(known.bytes <= TAIL_BYTES && known.tail.len() < 40 && !known.tail.is_empty());
+    assert!(known.tail_bytes <= TAIL_BYTES && known.tail.len() < 40 && !known.tail.is_empty());
     assert_eq!(
-        known.bytes,
+        known.tail_bytes,
         known.tail.iter().map(|(_, _, bytes)| bytes).sum::<usize>()
     );
 }
@@ -302,7 +308,7 @@ async fn a_follower_gets_an_update_when_there_is_one_and_an_empty_one_after_its_
     };
     tokio::task::yield_now().await;
     publisher
-        .feed(MetaUpdate::Entries {
+        .apply_update(MetaUpdate::Entries {
             after: here.index,
             entries: vec![(3, put(2, "b"))],
             upto: 3,

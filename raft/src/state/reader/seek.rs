@@ -44,7 +44,7 @@ impl PartitionReader {
 
     fn row_actors(
         &self,
-        rows: &RowLocation,
+        layout: &TableKeyLayout,
         actors: &Range<ActorKey>,
         limit: usize,
     ) -> Result<Vec<ActorKey>, Error> {
@@ -52,13 +52,13 @@ impl PartitionReader {
             return Ok(Vec::new());
         }
 
-        let first_key = |actor| (rows.actor_range)(self.state.row_prefix(), actor).start;
+        let first_key = |actor| (layout.actor_range)(self.state.row_prefix(), actor).start;
         let keys = self.view()?.keys(
-            rows.table,
+            layout.table,
             first_key(&actors.start)..first_key(&actors.end),
             limit.min(MAX_SCAN),
         )?;
-        keys.iter().map(|key| (rows.parse_actor)(key)).collect()
+        keys.iter().map(|key| (layout.parse_actor)(key)).collect()
     }
 }
 
@@ -194,7 +194,7 @@ impl VisibleKeys {
 }
 
 /// The key layout of a table: how to parse its keys and build its ranges.
-struct RowLocation {
+struct TableKeyLayout {
     table: StateTable,
     parse_actor: fn(&[u8]) -> Result<ActorKey, Error>,
     namespace_range: fn(u64, &str) -> Range<Bytes>,
@@ -203,7 +203,7 @@ struct RowLocation {
     actor_range: fn(u64, &ActorKey) -> Range<Bytes>,
 }
 
-static STATE: RowLocation = RowLocation {
+static STATE: TableKeyLayout = TableKeyLayout {
     table: StateTable::State,
     parse_actor: |key| Ok(keyspace::parse_actor_state(key)?.1),
     namespace_range: keyspace::namespace_range,
@@ -211,7 +211,7 @@ static STATE: RowLocation = RowLocation {
     actor_range: keyspace::actor_range,
 };
 
-static REMINDERS: RowLocation = RowLocation {
+static REMINDERS: TableKeyLayout = TableKeyLayout {
     table: StateTable::Reminder,
     parse_actor: |key| Ok(keyspace::parse_reminder(key)?.1),
     namespace_range: keyspace::namespace_reminders_range,
@@ -221,23 +221,23 @@ static REMINDERS: RowLocation = RowLocation {
 
 /// The part of a table that is still to be read.
 struct TableWalk {
-    rows: &'static RowLocation,
+    layout: &'static TableKeyLayout,
     remaining: Range<Bytes>,
 }
 
 impl TableWalk {
-    fn new(rows: &'static RowLocation, row_prefix: u64, query: &ActorQuery<'_>) -> Self {
+    fn new(layout: &'static TableKeyLayout, row_prefix: u64, query: &ActorQuery<'_>) -> Self {
         let remaining = match query.actor_type {
             Some(actor_type) => {
-                (rows.type_range)(row_prefix, query.namespace, actor_type, query.id_prefix)
+                (layout.type_range)(row_prefix, query.namespace, actor_type, query.id_prefix)
             }
-            None => (rows.namespace_range)(row_prefix, query.namespace),
+            None => (layout.namespace_range)(row_prefix, query.namespace),
         };
-        Self { rows, remaining }
+        Self { layout, remaining }
     }
 
     fn skip_actor(&mut self, row_prefix: u64, actor: &ActorKey) {
-        let actor_end = (self.rows.actor_range)(row_prefix, actor).end;
+        let actor_end = (self.layout.actor_range)(row_prefix, actor).end;
         if actor_end > self.remaining.start {
             self.remaining.start = actor_end;
         }
@@ -253,27 +253,27 @@ impl TableWalk {
     ) -> Result<Option<ActorKey>, Error> {
         while !self.remaining.is_empty() {
             let Some((key, _)) = view
-                .scan(self.rows.table, self.remaining.clone(), 1)?
+                .scan(self.layout.table, self.remaining.clone(), 1)?
                 .into_iter()
                 .next()
             else {
                 break;
             };
-            let actor = (self.rows.parse_actor)(&key)?;
+            let actor = (self.layout.parse_actor)(&key)?;
             let is_listed = !actor.is_service_key();
             if is_listed && actor.actor_id.starts_with(id_prefix) {
                 return Ok(Some(actor));
             }
 
             // Seek to the matching ids of this type if they are still ahead, or else past the type.
-            let ids = |prefix: &str| {
-                (self.rows.type_range)(row_prefix, &actor.namespace, &actor.actor_type, prefix)
+            let ids_with_prefix = |prefix: &str| {
+                (self.layout.type_range)(row_prefix, &actor.namespace, &actor.actor_type, prefix)
             };
-            let prefix_start = ids(id_prefix).start;
+            let prefix_start = ids_with_prefix(id_prefix).start;
             self.remaining.start = if is_listed && key < prefix_start {
                 prefix_start
             } else {
-                ids("").end
+                ids_with_prefix("").end
             };
         }
         Ok(None)

@@ -114,7 +114,7 @@ fn a_deleted_range_inside_another_one_shows_no_row_again() {
         group_range(1).start..key(1, 100),
         key(1, 10)..key(1, 150),
     ] {
-        batch.delete_values(range).unwrap();
+        batch.delete_shard_range(range).unwrap();
     }
     assert_eq!(batch.get(StateTable::State, key(1, 200)).unwrap(), None);
     db.write(batch.take()).unwrap();

@@ -259,11 +259,11 @@ impl ActorHandler {
         let world = &self.app.world;
         let name = format!("r{}", self.body["call"]);
         let number = self.body["call"].as_u64()?;
-        let due = number * 37 % 1_500;
+        let due_millis = number * 37 % 1_500;
         let period = 1 + number % 2;
         let repeats = 1 + number % 3;
 
-        let first_due = now() + Duration::from_millis(due);
+        let first_due = now() + Duration::from_millis(due_millis);
         let fired = BTreeSet::new();
         let schedule = Schedule {
             first_due,
@@ -274,8 +274,7 @@ impl ActorHandler {
         };
         world.history(|history| history.plan_reminder(&name, schedule));
 
-        let reminder =
-            json!({ "dueTime": format!("{due}ms"), "period": format!("R{repeats}/PT{period}S") });
+        let reminder = json!({ "dueTime": format!("{due_millis}ms"), "period": format!("R{repeats}/PT{period}S") });
         self.call_node("POST", &format!("reminders/{name}"), None, reminder)
             .await
             .filter(|response| response.status == 204)?;

@@ -40,7 +40,7 @@ pub fn with<T>(host: Host, work: impl FnOnce(&mut Disk) -> T) -> T {
 
 impl Disk {
     /// Ends the running sync if its time has come.
-    pub fn end_sync(&mut self) {
+    pub fn end_sync_if_due(&mut self) {
         if self
             .syncing
             .as_ref()

@@ -107,7 +107,7 @@ struct Pipe {
     /// The chunks in transit, with their arrival times. An empty chunk marks the end of the stream.
     in_flight: VecDeque<(Duration, Bytes)>,
     arrived: VecDeque<Bytes>,
-    unread: usize,
+    unread_bytes: usize,
     is_shut: bool,
     has_ended: bool,
     reader: Option<Waker>,
@@ -231,7 +231,7 @@ impl Network {
         }
 
         pipe.is_shut = bytes.is_empty();
-        pipe.unread += bytes.len();
+        pipe.unread_bytes += bytes.len();
         pipe.in_flight.push_back((due, bytes));
         if from == to {
             pipe.deliver();

@@ -70,7 +70,7 @@ pub(super) fn failing_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict 
         .clone();
 
     tracing::info!("the disk of node {host} fails: {fault:?}");
-    cluster.machines[host].may_refuse = true;
+    cluster.machines[host].may_exit_with_error = true;
     let failing = disk::with(host, |disk| disk.stores.clone());
     failing.set_fault(Some(fault.clone()));
     if world.with_rng(|rng| rng.one_in(3)) {
@@ -92,7 +92,7 @@ pub(super) fn failing_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict 
         }
     }
 
-    cluster.machines[host].may_refuse = false;
+    cluster.machines[host].may_exit_with_error = false;
     settle(cluster)
 }
 
@@ -138,12 +138,12 @@ pub(super) fn empty_founder(cluster: &mut SimCluster) -> Verdict {
     std::fs::remove_dir_all(SimCluster::data_dir(0)).expect("remove a data directory");
     cluster.run_for(cluster.world.with_rng(|rng| rng.millis(0, 12_000)))?;
 
-    cluster.machines[0].may_refuse = true;
+    cluster.machines[0].may_exit_with_error = true;
     restart(cluster, 0);
     cluster.run_until(seconds(12), |cluster| !cluster.is_running(0))?;
     cluster.end(0, ProcessEnd::Kill);
 
-    cluster.machines[0].may_refuse = false;
+    cluster.machines[0].may_exit_with_error = false;
     cluster.machines[0].flags = vec![cluster.join_flag()];
     restart(cluster, 0);
     Ok(())
@@ -185,7 +185,7 @@ pub(super) fn lost_majority(cluster: &mut SimCluster) -> Verdict {
     }
     cluster.expect_service(&[vec![survivor]], SETTLE_TIMEOUT, "after a recovery")?;
 
-    cluster.machines[lost[0]].may_refuse = true;
+    cluster.machines[lost[0]].may_exit_with_error = true;
     restart(cluster, lost[0]);
     cluster.run_until(seconds(8), |cluster| !cluster.is_running(lost[0]))?;
     cluster.end(lost[0], ProcessEnd::Kill);

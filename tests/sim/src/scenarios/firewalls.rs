@@ -13,13 +13,13 @@ pub(super) fn closed_peer_port(cluster: &mut SimCluster, hosts: &[Host]) -> Verd
         .block_on(SimCluster::operator_request(0, "GET", "partitions"))?
         .map(|response| response.json());
     let owner = listing.unwrap_or_default()["partitions"][0]["owner"]["name"].clone();
-    let closed = hosts
+    let closed_host = hosts
         .iter()
         .find(|host| owner == format!("node-{host}"))
         .unwrap_or(&hosts[0]);
 
     let tcp = faults::pairs(hosts)
-        .filter(|(_, to)| to == closed)
+        .filter(|(_, to)| to == closed_host)
         .collect();
     let rejects = cluster.world.with_rng(|rng| rng.one_in(3));
     network_partition(
@@ -57,7 +57,7 @@ pub(super) fn network_partition(
     hosts: &[Host],
     firewall: Firewall,
 ) -> Verdict {
-    let served = connected_majority(hosts, &firewall);
+    let majority = connected_majority(hosts, &firewall);
 
     let fault = Fault::Firewall(firewall.clone());
     fault.begin(cluster);
@@ -65,12 +65,12 @@ pub(super) fn network_partition(
     let detection_time = seconds(6);
     cluster.run_for(detection_time)?;
     cluster.expect_service(
-        &singleton_groups(&served),
+        &singleton_groups(&majority),
         RECOVERY_TIMEOUT - detection_time,
         &format!("behind {firewall:?}"),
     )?;
 
-    if let Some(host) = served.first() {
+    if let Some(host) = majority.first() {
         let status = cluster.status(*host)?;
         let problems = status["problems"].to_string();
         let is_reported = |(from, to): (Host, Host)| {
@@ -78,7 +78,7 @@ pub(super) fn network_partition(
         };
         let has_false_report =
             faults::pairs(hosts).any(|pair| is_reported(pair) && !firewall.tcp.contains(&pair));
-        let is_report_missing = served.len() == hosts.len()
+        let is_report_missing = majority.len() == hosts.len()
             && match firewall.tcp.is_empty() {
                 true => !firewall.udp.is_empty() && !problems.contains("UDP"),
                 false => !firewall.keeps_open && !faults::pairs(hosts).any(is_reported),

@@ -170,7 +170,9 @@ async fn a_turn_longer_than_the_idle_timeout_runs_to_its_end() {
         ("PUT", "DELETE")
     );
     assert!(
-        calls[0].ended.is_some_and(|ended| ended <= calls[1].begun),
+        calls[0]
+            .ended_at
+            .is_some_and(|ended| ended <= calls[1].started_at),
         "the DELETE came while the turn ran"
     );
 }

@@ -33,7 +33,7 @@ async fn a_one_shot_reminder_fires_once_with_its_data() {
         )
         .await;
     let calls = stage.app.wait_for(1, &callback(&id, "r"), TIMEOUT).await;
-    let waited = calls[0].begun - begun;
+    let waited = calls[0].started_at - begun;
     assert!(
         waited >= Duration::from_millis(999),
         "fired after {waited:?}: early"

@@ -18,7 +18,7 @@ async fn fires(body: Value, count: usize, quiet: Duration) -> Vec<Duration> {
     let begun = Instant::now();
     stage.node.remind(CAT, &id, "r", body).await;
     let calls = stage.app.wait_for(count, &callback, TIMEOUT).await;
-    let instants = calls.iter().map(|call| call.begun - begun).collect();
+    let instants = calls.iter().map(|call| call.started_at - begun).collect();
     stays(quiet, "the number of firings", count, async || {
         stage.app.count(&callback)
     })
@@ -192,7 +192,7 @@ async fn a_slow_callback_does_not_move_the_schedule() {
         .remind(CAT, &id, "r", json!({"period": "200ms", "ttl": "2s"}))
         .await;
     let calls = stage.app.wait_for(10, &callback, TIMEOUT).await;
-    let last = calls[9].begun - begun;
+    let last = calls[9].started_at - begun;
     time_limit::check("the tenth firing", last, Duration::from_millis(2000 + 700));
     assert!(
         last >= Duration::from_millis(2000),

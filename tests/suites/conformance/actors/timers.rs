@@ -93,7 +93,7 @@ async fn three_repetitions_tick_exactly_three_times_also_when_they_fail() {
         set(&id, "t", json!({"dueTime": "1s", "period": "R3/PT1S"})).await;
         let calls = stage.app.wait_for(3, &callback(&id, "t"), TIMEOUT).await;
         for (n, call) in calls.iter().enumerate() {
-            let seen = call.begun - begun;
+            let seen = call.started_at - begun;
             assert!(
                 seen >= Duration::from_secs(1 + n as u64),
                 "tick {n} at {seen:?}"
@@ -127,7 +127,7 @@ async fn a_slow_tick_does_not_move_the_next_ones() {
     )
     .await;
     let calls = stage.app.wait_for(10, &callback(&id, "t"), TIMEOUT).await;
-    let last = calls[9].begun - begun;
+    let last = calls[9].started_at - begun;
     assert!(
         last >= Duration::from_secs(2),
         "the tenth tick after {last:?}"

@@ -22,10 +22,12 @@ fn hold(stage: &Stage, id: &str) -> Arc<Gate> {
 
 /// Whether no two of these turns ran at the same time.
 fn one_after_another(mut turns: Vec<Call>) -> bool {
-    turns.sort_by_key(|turn| turn.begun);
-    turns
-        .windows(2)
-        .all(|pair| pair[0].ended.is_some_and(|ended| ended <= pair[1].begun))
+    turns.sort_by_key(|turn| turn.started_at);
+    turns.windows(2).all(|pair| {
+        pair[0]
+            .ended_at
+            .is_some_and(|ended| ended <= pair[1].started_at)
+    })
 }
 
 /// actors/lock/call/local/http.go (twin of grpc.go)

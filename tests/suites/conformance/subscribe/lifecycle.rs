@@ -175,7 +175,7 @@ async fn a_node_serves_actors_before_its_app_names_subscriptions_and_asks_again_
     node.call("cat", "felix", "stroke").await.expect(200);
     publish(&node, DURABLE, "t", json!("early")).await;
     assert_eq!(
-        app.wait_for(1, "/dapr/subscribe", TIMEOUT).await[0].ended,
+        app.wait_for(1, "/dapr/subscribe", TIMEOUT).await[0].ended_at,
         None
     );
     app.respond_with(

@@ -65,12 +65,12 @@ impl CarriedState {
             .sum();
         let is_small = self.rows.len() <= MAX_CARRIED_KEYS && bytes <= MAX_CARRIED_BYTES;
 
-        let expires = self
+        let may_expire = self
             .rows
             .values()
             .any(|row| row.expires_at.is_some_and(|end| end <= horizon));
 
-        is_small && !expires
+        is_small && !may_expire
     }
 }
 

@@ -220,18 +220,23 @@ struct WaitGraph<'a> {
 impl<'a> WaitGraph<'a> {
     /// Builds the graph of the certain edges.
     fn new(calls: &'a [LiveCall]) -> Self {
-        let mut holders = BTreeMap::<_, Vec<usize>>::new();
-        let mut marks = BTreeMap::<TurnMark, Vec<usize>>::new();
-        let mut roots = BTreeMap::<&str, Vec<usize>>::new();
+        let mut turns_by_mailbox = BTreeMap::<_, Vec<usize>>::new();
+        let mut turns_by_mark = BTreeMap::<TurnMark, Vec<usize>>::new();
+        let mut chain_roots = BTreeMap::<&str, Vec<usize>>::new();
         // If a caller inside a chain has left, the first turn may not wait for the calls behind it.
         let mut broken_chains = BTreeSet::<&str>::new();
         for (index, turn) in calls.iter().enumerate().filter(|(_, call)| !call.waits) {
-            holders.entry(turn.mailbox()).or_default().push(index);
+            turns_by_mailbox
+                .entry(turn.mailbox())
+                .or_default()
+                .push(index);
             if let Some(mark) = turn.mark {
-                marks.entry(mark).or_default().push(index);
+                turns_by_mark.entry(mark).or_default().push(index);
             }
             match turn.chain.as_deref() {
-                Some(chain) if turn.begins_chain => roots.entry(chain).or_default().push(index),
+                Some(chain) if turn.begins_chain => {
+                    chain_roots.entry(chain).or_default().push(index)
+                }
                 Some(chain) if turn.is_abandoned => broken_chains.extend([chain]),
                 Some(_) | None => {}
             }
@@ -247,15 +252,22 @@ impl<'a> WaitGraph<'a> {
 
         for (index, call) in calls.iter().enumerate() {
             if call.waits {
-                graph.awaited[index] = holders.get(&call.mailbox()).cloned().unwrap_or_default();
+                graph.awaited[index] = turns_by_mailbox
+                    .get(&call.mailbox())
+                    .cloned()
+                    .unwrap_or_default();
             }
-            graph.sender[index] = call.cause.and_then(|cause| single_turn(marks.get(&cause)?));
+            graph.sender[index] = call
+                .cause
+                .and_then(|cause| single_turn(turns_by_mark.get(&cause)?));
 
             let chain = call
                 .chain
                 .as_deref()
                 .filter(|chain| !call.begins_chain && !broken_chains.contains(chain));
-            if let Some(turn) = graph.sender[index].or_else(|| single_turn(roots.get(chain?)?)) {
+            if let Some(turn) =
+                graph.sender[index].or_else(|| single_turn(chain_roots.get(chain?)?))
+            {
                 graph.add_cause(turn, index);
             }
         }
@@ -283,9 +295,9 @@ impl<'a> WaitGraph<'a> {
 
         let (mut waiting, mut turns): (Vec<usize>, Vec<usize>) =
             old.into_iter().partition(|index| calls[*index].waits);
-        let mut mailboxes = BTreeSet::new();
+        let mut seen_mailboxes = BTreeSet::new();
         waiting.retain(|index| {
-            calls[*index].caller.is_some() && mailboxes.insert(calls[*index].mailbox())
+            calls[*index].caller.is_some() && seen_mailboxes.insert(calls[*index].mailbox())
         });
         waiting.truncate(MAX_GUESSED_CALLS);
         turns.truncate(MAX_GUESSED_CALLS);
@@ -322,10 +334,10 @@ impl<'a> WaitGraph<'a> {
 
         let mut is_added: Vec<bool> = calls.iter().map(|call| !call.waits).collect();
         let mut cycles = Vec::new();
-        let mut steps = MAX_SEARCH_STEPS;
+        let mut steps_left = MAX_SEARCH_STEPS;
 
         for victim in waiting {
-            match self.shortest_cycle(victim, &is_added, &mut steps) {
+            match self.shortest_cycle(victim, &is_added, &mut steps_left) {
                 Some(members) => {
                     let age = members
                         .iter()
@@ -348,19 +360,19 @@ impl<'a> WaitGraph<'a> {
 
     /// Finds the shortest path from `call` back to itself. The path ends with `call`.
     ///
-    /// Each edge uses up one of `steps`, and the search gives up when none is left.
+    /// Each edge uses up one of `steps_left`, and the search gives up when none is left.
     fn shortest_cycle(
         &self,
         call: usize,
         is_added: &[bool],
-        steps: &mut usize,
+        steps_left: &mut usize,
     ) -> Option<Vec<usize>> {
         let mut reached_from: BTreeMap<usize, usize> = BTreeMap::new();
         let mut queue = VecDeque::from([call]);
 
         while let Some(index) = queue.pop_front() {
             for &next in &self.awaited[index] {
-                *steps = steps.checked_sub(1)?;
+                *steps_left = steps_left.checked_sub(1)?;
                 if next == call {
                     let back = std::iter::successors(Some(index), |index| {
                         reached_from.get(index).copied()

@@ -383,9 +383,9 @@ impl DueTable {
         }
 
         self.rescan.count_rows(rows.len());
-        let first = scan.after.iter();
+        let start_key = scan.after.iter();
         assert!(
-            first
+            start_key
                 .chain(rows.iter().map(|row| &row.key))
                 .is_sorted_by(|a, b| a < b),
             "the index scans in key order"
@@ -452,7 +452,8 @@ impl DueTable {
     }
 
     fn take_queued(&mut self, now: Timestamp) -> Option<ReminderFiring> {
-        let (DueKey { due, id }, (reminder_version, occurrence)) = self.queue.begin(now)?;
+        let (DueKey { due, id }, (reminder_version, occurrence)) =
+            self.queue.take_first_due(now)?;
         let firing = ReminderFiring {
             id: id.clone(),
             reminder_version,
@@ -537,7 +538,7 @@ impl DueTable {
     /// belong in memory is left to the index.
     fn upsert(&mut self, entry: DueEntry) {
         let version = entry.version();
-        let covered = self.covers(&entry.key);
+        let covered = self.belongs_in_memory(&entry.key);
 
         if let Some(pending) = self.pending.get_mut(&entry.key.id) {
             if pending.firing.version() >= version {
@@ -560,13 +561,13 @@ impl DueTable {
             Some(_older) => self.queue.remove(&entry.key.id),
             None => {}
         }
-        if self.covers(&entry.key) {
+        if self.belongs_in_memory(&entry.key) {
             self.queue.insert(entry.key, version);
         }
     }
 
     /// Whether a reminder with this key belongs in memory.
-    fn covers(&self, key: &DueKey) -> bool {
+    fn belongs_in_memory(&self, key: &DueKey) -> bool {
         let actor = &key.id.actor;
         self.cursor.covers(key)
             && !self.is_parked(actor)

@@ -394,7 +394,7 @@ impl ActivationFence {
     ///
     /// After an unplanned change, instances of older epochs are in doubt. After a planned one, the
     /// new owner decides which of them survive.
-    pub fn succeed(
+    pub fn seal_for_new_owner(
         &mut self,
         partition: PartitionId,
         generation: u64,
@@ -417,7 +417,7 @@ impl ActivationFence {
         report
     }
 
-    /// Applies [`succeed`](Self::succeed) to the ancestors of a split partition, because its
+    /// Applies [`succeed`](Self::seal_for_new_owner) to the ancestors of a split partition, because its
     /// actors may still have their tokens. The report also has actors of the other halves, which
     /// the owner leaves out.
     pub fn succeed_ancestors(
@@ -501,7 +501,7 @@ impl ActivationFence {
                 && partition.is_none_or(|partition| {
                     instance
                         .highest_token()
-                        .is_some_and(|t| t.partition == partition)
+                        .is_some_and(|token| token.partition == partition)
                 })
         })
     }
@@ -613,18 +613,18 @@ impl ActivationFence {
 
     /// Returns up to `max` actors whose instance is sealed and whose removal has not begun.
     ///
-    /// `can_end` says whether the app can be sent a `DELETE` for the actor.
+    /// `can_delete` says whether the app can be sent a `DELETE` for the actor.
     pub fn pending_removals(
         &self,
         max: usize,
-        can_end: impl Fn(&ActorKey) -> bool,
+        can_delete: impl Fn(&ActorKey) -> bool,
     ) -> Vec<ActorKey> {
         let doubtful = self
             .doubtful
             .iter()
             .map(|&slot| &self.instances[slot].actor);
         doubtful
-            .filter(|actor| can_end(actor))
+            .filter(|actor| can_delete(actor))
             .take(max)
             .cloned()
             .collect()
@@ -656,9 +656,9 @@ impl ActivationFence {
     }
 
     /// Whether the app runs a turn of the actor, even one that was cut off, or its deactivation.
-    pub fn has_turn(&self, actor: &ActorKey) -> bool {
-        let is_removed = |slot| self.instances[slot].state.removal().is_some();
-        self.is_in_turn(actor) || self.instances.find(actor).is_some_and(is_removed)
+    pub fn is_in_turn_or_removal(&self, actor: &ActorKey) -> bool {
+        let is_being_removed = |slot| self.instances[slot].state.removal().is_some();
+        self.is_in_turn(actor) || self.instances.find(actor).is_some_and(is_being_removed)
     }
 
     /// Whether the app runs a turn of the actor, even one that was cut off. A deactivation does not
@@ -719,7 +719,7 @@ impl ActivationFence {
 
     /// The exclusive upper bound of the slot numbers.
     pub fn slots(&self) -> usize {
-        self.instances.end()
+        self.instances.slot_bound()
     }
 
     /// How many instances the fence remembers.

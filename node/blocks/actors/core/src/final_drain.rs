@@ -169,11 +169,11 @@ impl FinalDrain {
 
     /// The methods whose next turn may not end before the deadline.
     fn too_long_methods(&self, now: Instant) -> Vec<ActorMethod> {
-        let left = self.deadline.saturating_since(now);
+        let time_left = self.deadline.saturating_since(now);
         let too_long = self
             .durations
             .iter()
-            .filter(|(_, duration)| **duration + **duration / 4 >= left);
+            .filter(|(_, duration)| **duration + **duration / 4 >= time_left);
         too_long.map(|(method, _)| method.clone()).collect()
     }
 

@@ -265,7 +265,7 @@ impl HandlerTable {
             // table.
             let mut actor_slots = slots_for(&self.by_actor, self.handlers[slot].actor);
             let earlier = actor_slots
-                .find(|at| matches!(self.handlers[*at].state, HandlerState::Disconnected(_)));
+                .find(|other| matches!(self.handlers[*other].state, HandlerState::Disconnected(_)));
             drop(actor_slots);
             if let Some(earlier) = earlier {
                 self.set_state(earlier, HandlerState::Failed);
@@ -285,7 +285,7 @@ impl HandlerTable {
         self.changed.push(slot);
         if matches!(state, HandlerState::CutOff | HandlerState::Failed) {
             self.orphans.remove(&slot);
-            self.remember(slot);
+            self.remember_ended(slot);
         } else {
             self.orphans.insert(slot);
         }
@@ -449,7 +449,7 @@ impl HandlerTable {
 
     /// Keeps a handler that was cut off or has failed, and forgets the oldest one of its state at a
     /// limit.
-    fn remember(&mut self, slot: usize) {
+    fn remember_ended(&mut self, slot: usize) {
         let AppHandler { actor, state, .. } = self.handlers[slot];
         let actor_count = self
             .handlers_for(actor)

@@ -202,12 +202,12 @@ impl HostSelector {
 
     /// Picks the host with the smallest random number, which is exponential with rate `weight`, so
     /// that each host is chosen in proportion to its weight.
-    fn rendezvous(&self, owner: NodeId, actor: u64) -> Option<NodeId> {
+    fn rendezvous(&self, owner: NodeId, actor_hash: u64) -> Option<NodeId> {
         let others = || self.hosts.iter().filter(|host| host.node != owner);
         let all_full = others().all(|host| host.weight == 0.0);
         let draw = |host: &HostCandidate| {
             let mut bytes = [0; 16];
-            bytes[..8].copy_from_slice(&actor.to_le_bytes());
+            bytes[..8].copy_from_slice(&actor_hash.to_le_bytes());
             bytes[8..].copy_from_slice(&host.node.0.to_le_bytes());
             let weight = if all_full { 1.0 } else { host.weight };
             -to_unit_interval(xxh3_64_with_seed(&bytes, PICK_SEED)).ln() / weight

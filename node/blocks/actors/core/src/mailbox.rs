@@ -75,7 +75,7 @@ use crate::table::ActorTable;
 /// The mailboxes and activations of one partition under one epoch.
 #[derive(Debug)]
 pub struct Mailboxes {
-    base: EpochToken,
+    epoch_token: EpochToken,
     limits: MailboxLimits,
     slots: ActorTable<MailboxSlot>,
     idle: IdleQueue,
@@ -119,10 +119,10 @@ enum AdmissionPath {
 
 impl Mailboxes {
     /// Creates an empty table that starts turns. Its activations are numbered from 1, under the
-    /// epoch of `base`.
-    pub fn new(base: EpochToken, limits: MailboxLimits) -> Self {
+    /// epoch of `epoch_token`.
+    pub fn new(epoch_token: EpochToken, limits: MailboxLimits) -> Self {
         Self {
-            base,
+            epoch_token,
             limits,
             slots: ActorTable::default(),
             idle: IdleQueue::default(),
@@ -137,7 +137,7 @@ impl Mailboxes {
 
     /// The fencing token of an activation of this table.
     pub const fn token(&self, activation: Activation) -> FencingToken {
-        self.base.token(activation)
+        self.epoch_token.token(activation)
     }
 
     /// Starts, queues or refuses a request for a turn.
@@ -174,7 +174,7 @@ impl Mailboxes {
 
         match path {
             AdmissionPath::Start => {
-                self.begin(now, slot, kind, chain());
+                self.begin_turn(now, slot, kind, chain());
                 TurnAdmission::Start(self.enter(now, slot, Some(request.call)))
             }
             AdmissionPath::Enter => TurnAdmission::Start(self.enter(now, slot, Some(request.call))),
@@ -270,7 +270,7 @@ impl Mailboxes {
             .iter_mut()
             .find(|entry| entry.serial == turn.serial)?
             .is_dispatched = true;
-        slot.life.map(|life| self.base.token(life.number))
+        slot.life.map(|life| self.epoch_token.token(life.number))
     }
 
     /// Starts a call again whose activation the host has refused: before all others, under another
@@ -459,10 +459,16 @@ impl Mailboxes {
     }
 
     /// Takes the actor's lock for a turn, and opens an activation if there is none.
-    fn begin(&mut self, now: Instant, slot: usize, kind: TurnKind, chain: Option<ReentrancyId>) {
+    fn begin_turn(
+        &mut self,
+        now: Instant,
+        slot: usize,
+        kind: TurnKind,
+        chain: Option<ReentrancyId>,
+    ) {
         let state = &mut self.slots[slot];
         assert!(
-            state.is_open(),
+            state.may_begin_turn(),
             "a turn begins only when none runs and no write is unresolved"
         );
 
@@ -524,7 +530,7 @@ impl Mailboxes {
     /// deactivation, or the next waiting call. If there is neither, the actor is at rest, or its
     /// slot is freed.
     fn settle(&mut self, now: Instant, slot: usize, effects: &mut MailboxEffects) {
-        if !self.slots[slot].is_open() {
+        if !self.slots[slot].may_begin_turn() {
             return;
         }
 
@@ -567,7 +573,7 @@ impl Mailboxes {
         effects: &mut MailboxEffects,
     ) {
         self.counts.waiting -= group.members.len();
-        self.begin(now, slot, group.kind, group.chain);
+        self.begin_turn(now, slot, group.kind, group.chain);
         for member in group.members {
             let start = self.enter(now, slot, Some(member.call));
             effects.push(MailboxEffect::Start {
@@ -583,7 +589,7 @@ impl Mailboxes {
         slot: usize,
         reason: EndReason,
     ) -> DeactivationTurn {
-        self.begin(now, slot, TurnKind::Deactivate, None);
+        self.begin_turn(now, slot, TurnKind::Deactivate, None);
         let start = self.enter(now, slot, None);
         let actor = self.slots[slot].actor.clone();
         DeactivationTurn {

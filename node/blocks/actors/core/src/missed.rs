@@ -70,7 +70,7 @@ pub struct FiringStep {
     /// How many firings of the step the app does not get.
     pub missed: u64,
     /// Whether the app gets the last one.
-    pub is_delivered: bool,
+    pub should_deliver: bool,
 }
 
 impl MissedFirings {
@@ -93,7 +93,7 @@ impl MissedFirings {
             return choice;
         }
 
-        let kind = if job::parse_app_id(actor_type).is_some() {
+        let type_target = if job::parse_app_id(actor_type).is_some() {
             JOBS_TARGET
         } else {
             actor_type
@@ -102,7 +102,7 @@ impl MissedFirings {
             .split(',')
             .filter_map(parse_rule)
             .filter_map(|(target, choice)| {
-                let specificity = match target.strip_prefix(kind) {
+                let specificity = match target.strip_prefix(type_target) {
                     _ if target.is_empty() => 0,
                     Some("") => 1,
                     Some(rest) if rest.strip_prefix('/') == Some(name) => 2,
@@ -124,7 +124,7 @@ impl MissedFirings {
         now: Timestamp,
     ) -> FiringStep {
         let OverdueFiring { due, number, .. } = firing;
-        let is_delivered = match self {
+        let should_deliver = match self {
             Self::Latest => true,
             Self::None if is_missed(schedule, firing, now) => false,
             Self::All | Self::None => {
@@ -132,18 +132,18 @@ impl MissedFirings {
                     due,
                     number,
                     missed: 0,
-                    is_delivered: true,
+                    should_deliver: true,
                 };
             }
         };
 
         let (last, later) = schedule.last_due(due, number, now);
-        let missed = later.saturating_add(u64::from(!is_delivered));
+        let missed = later.saturating_add(u64::from(!should_deliver));
         FiringStep {
             due: last,
             number: number.saturating_add(later),
             missed,
-            is_delivered,
+            should_deliver,
         }
     }
 

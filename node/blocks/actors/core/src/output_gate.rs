@@ -113,10 +113,12 @@ impl<K: Ord, V> GateBatch<K, V> {
 
     fn can_merge(&self, later: &Self, limits: GateLimits) -> bool {
         let replaced = later.values.keys().filter_map(|key| self.values.get(key));
-        let (keys, bytes) =
-            replaced.fold((0, 0), |(keys, bytes), (_, size)| (keys + 1, bytes + size));
-        self.values.len() + later.values.len() - keys <= limits.keys
-            && self.bytes + later.bytes - bytes <= limits.bytes
+        let (replaced_keys, replaced_bytes) = replaced
+            .fold((0, 0), |(replaced_keys, replaced_bytes), (_, size)| {
+                (replaced_keys + 1, replaced_bytes + size)
+            });
+        self.values.len() + later.values.len() - replaced_keys <= limits.keys
+            && self.bytes + later.bytes - replaced_bytes <= limits.bytes
     }
 
     fn merge(&mut self, later: Self) {
@@ -268,7 +270,7 @@ impl<K: Ord, V> OutputGate<K, V> {
     pub fn discard_turn(&mut self) -> CommitNumber {
         self.turn = None;
         self.refusal = Some(GateRefusal::Closed);
-        self.latest()
+        self.latest_commit()
     }
 
     /// Queues a batch for commit, merged into the last waiting one if it fits. Returns the commit
@@ -280,12 +282,12 @@ impl<K: Ord, V> OutputGate<K, V> {
         );
 
         if !batch.values.is_empty() {
-            let (is_waiting, limits) =
+            let (has_waiting_batch, limits) =
                 (self.ended.len() > usize::from(self.in_flight), self.limits);
             match self
                 .ended
                 .back_mut()
-                .filter(|last| is_waiting && last.can_merge(&batch, limits))
+                .filter(|last| has_waiting_batch && last.can_merge(&batch, limits))
             {
                 Some(last) => last.merge(batch),
                 None => self.ended.push_back(batch),
@@ -295,11 +297,11 @@ impl<K: Ord, V> OutputGate<K, V> {
             self.ended.len() <= MAX_BATCHES,
             "a batch is admitted only if the queue has capacity for it"
         );
-        self.latest()
+        self.latest_commit()
     }
 
     /// The last commit that ended turns need. After a failure, it is the failed one.
-    pub fn latest(&self) -> CommitNumber {
+    pub fn latest_commit(&self) -> CommitNumber {
         CommitNumber(self.durable + self.ended.len() as u64 + u64::from(self.has_failed))
     }
 

@@ -82,7 +82,7 @@ impl<T: HasActorKey> ActorTable<T> {
     }
 
     /// The exclusive upper bound of the slot numbers.
-    pub fn end(&self) -> usize {
+    pub fn slot_bound(&self) -> usize {
         self.slots.capacity()
     }
 
@@ -139,6 +139,6 @@ mod tests {
         }
         assert_eq!((table.len(), table.iter().count()), (500, 500));
         table.clear();
-        assert_eq!((table.find(&cat(1)), table.end()), (None, 0));
+        assert_eq!((table.find(&cat(1)), table.slot_bound()), (None, 0));
     }
 }

@@ -138,7 +138,7 @@ impl ActorGossip {
 
         self.update_owner_nodes(view, &cluster.state);
         known_hosts.fetch_hosted_types(self, view);
-        let heard = if clock::monotonic().saturating_since(started_at) < GOSSIP_WARMUP {
+        let reported = if clock::monotonic().saturating_since(started_at) < GOSSIP_WARMUP {
             ReportingNodes::Only(known_hosts.reporting_nodes(view))
         } else {
             ReportingNodes::All
@@ -148,7 +148,7 @@ impl ActorGossip {
 
         self.hosts.set_directory(HostDirectory {
             types: known_hosts.type_hosts(self, cluster),
-            reported: heard,
+            reported: reported,
             restarting,
         });
     }
@@ -314,16 +314,16 @@ impl KnownHosts {
                 .hosts(now)
                 .map(|node| (node, table.leader_count(node)));
             let selector = HostSelector::new(leads, partitions);
-            let steady_from = arrivals.rebalance_from().max(self.leads.rebalance_from());
+            let rebalance_from = arrivals.rebalance_from().max(self.leads.rebalance_from());
 
-            let commits = |host: &NodeId| {
+            let commits_at_turn_end = |host: &NodeId| {
                 let config = self
                     .hosted
                     .get(*host)
                     .and_then(|hosted| hosted.types.get(&key.1));
                 config.is_some_and(|config| config.commit_at_turn_end)
             };
-            let committing = hosts.iter().copied().filter(commits).collect();
+            let committing = hosts.iter().copied().filter(commits_at_turn_end).collect();
             Some((
                 key,
                 TypeHosts {
@@ -331,7 +331,7 @@ impl KnownHosts {
                     hosts,
                     committing,
                     selector,
-                    rebalance_from: steady_from,
+                    rebalance_from: rebalance_from,
                 },
             ))
         });

@@ -19,7 +19,7 @@ pub(crate) mod operations;
 mod route;
 
 use ::http::Request;
-use callboard_handler::{DaprApi, Handling, UnaryCall};
+use callboard_handler::{DaprApi, HandlerFuture, UnaryCall};
 use callboard_http::body::Body;
 use callboard_http::error::ApiError;
 use callboard_telemetry::metrics::Metrics;
@@ -35,15 +35,15 @@ impl DaprApi for ActorApi {
     type Route = ActorRoute;
     type Method = ActorRpc;
 
-    fn serve_http(&self, route: ActorRoute, request: Request<Body>) -> Handling<'_> {
+    fn serve_http(&self, route: ActorRoute, request: Request<Body>) -> HandlerFuture<'_> {
         Box::pin(http::handle(self, route, request).unwrap_or_else(ApiError::into_response))
     }
 
-    fn serve_grpc<'a>(&'a self, method: ActorRpc, call: UnaryCall<'a>) -> Handling<'a> {
+    fn serve_grpc<'a>(&'a self, method: ActorRpc, call: UnaryCall<'a>) -> HandlerFuture<'a> {
         Box::pin(grpc::handle(self, method, call))
     }
 
-    fn serve_stream(&self, _method: ActorRpc, messages: Body) -> Handling<'_> {
+    fn serve_stream(&self, _method: ActorRpc, messages: Body) -> HandlerFuture<'_> {
         Box::pin(host_stream::subscribe(self, messages))
     }
 

@@ -22,12 +22,12 @@ impl AppWatcher {
         let mut app = self.host.app();
         // The app channel counts processes from 0. Starting at 0 here catches an app that ended
         // before this task began.
-        let mut app_process = 0;
+        let mut last_process = 0;
         loop {
             let process = app.borrow_and_update().app_process;
             self.host.refresh();
-            if process != app_process {
-                app_process = process;
+            if process != last_process {
+                last_process = process;
                 self.end_activations(EndReason::AppGone, |_| true).await;
             }
 

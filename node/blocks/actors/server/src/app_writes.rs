@@ -59,7 +59,7 @@ pub(crate) struct AppWrites {
 /// writes in order.
 struct WriteTicket {
     author: WriteAuthor,
-    /// Which instance in the app writes; see [`ActorHost::instance`].
+    /// Which instance in the app writes; see [`ActorHost::instance_number`].
     instance: Option<u64>,
     /// The lock, held until the owner has responded to the write.
     write_guard: WriteLockGuard,
@@ -90,10 +90,10 @@ impl AppWrites {
         ops: Vec<ActorOp>,
         now: Timestamp,
     ) -> Result<(), Error> {
-        let watch = self.host.stats().write(actor);
+        let write_stats = self.host.stats().write(actor);
         let result = self.save(actor, source, ops, now).await;
-        if let Some(watch) = watch {
-            watch.end(result.as_ref().err());
+        if let Some(write_stats) = write_stats {
+            write_stats.end(result.as_ref().err());
         }
         result
     }
@@ -121,7 +121,7 @@ impl AppWrites {
     ) -> Result<(), Error> {
         // Use the instance that sent the request. The app may have restarted while the write was
         // queued, and may have a new instance of the actor.
-        let instance = self.host.instance(actor);
+        let instance = self.host.instance_number(actor);
         let origin = match source {
             WriteSource::App(context) => {
                 let write = self.host.handlers().check_state_write(actor, context)?;
@@ -168,7 +168,7 @@ impl AppWrites {
         // The owner sees only the hosts that still run. One that has ended may have written newer
         // state.
         let may_be_stale =
-            self.host.is_inherited(actor) || self.router.catalog.was_hosted_elsewhere(actor);
+            self.host.is_leftover(actor) || self.router.catalog.was_hosted_elsewhere(actor);
 
         let mut unknown_outcome = None;
         if let Ok(Some(ticket)) = self.acquire_ticket(actor, origin).await {
@@ -361,7 +361,7 @@ impl AppWrites {
             return Ok(None);
         }
         match self.acquire_ticket(actor, origin).await {
-            Err(Error::NotActive) if !self.host.has_turn(actor) => Ok(None),
+            Err(Error::NotActive) if !self.host.is_in_turn_or_removal(actor) => Ok(None),
             ticket => ticket,
         }
     }

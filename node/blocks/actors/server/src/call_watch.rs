@@ -131,7 +131,7 @@ impl DeadlockWatch {
 
         let survey = CallSurvey::take(&self.queries, min_age).await;
         let mut next_in: Option<Duration> = None;
-        let mut lines = 0;
+        let mut logged_lines = 0;
         let mut problems = Vec::new();
         for cycle in survey
             .cycles
@@ -170,8 +170,8 @@ impl DeadlockWatch {
                 DEADLOCK_SUSPECTED
             };
             problems.push(cycle_problem(kind, text));
-            if lines < MAX_LOG_LINES && state.scheduler.calls.record_cycle(victim, &line) {
-                lines += 1;
+            if logged_lines < MAX_LOG_LINES && state.scheduler.calls.record_cycle(victim, &line) {
+                logged_lines += 1;
                 tracing::warn!("{line}");
             }
         }

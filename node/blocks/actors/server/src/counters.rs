@@ -100,7 +100,7 @@ pub struct HostCounters {
     moved: IntCounterVec,
     reminders: IntCounterVec,
     timers: IntCounterVec,
-    dropped: IntCounterVec,
+    dropped_ticks: IntCounterVec,
     carried_reads: IntCounter,
     pings: IntCounter,
 }
@@ -123,47 +123,47 @@ impl Callback {
 
 impl Default for HostCounters {
     fn default() -> Self {
-        let counter = |name, help, labels: &[&str]| {
+        let counter = |name, help, outcome_labels: &[&str]| {
             let opts = Opts::new(format!("dapr_runtime_actor_{name}_total"), help);
-            IntCounterVec::new(opts, labels).expect("the names are valid")
+            IntCounterVec::new(opts, outcome_labels).expect("the names are valid")
         };
-        let labels = ["actor_type", "success"];
+        let outcome_labels = ["actor_type", "success"];
         let turns = seconds_histogram(
             "callboard_hosted_turn_seconds",
             "Time that turns took in this node's app.",
         );
 
         Self {
-            turns: HistogramVec::new(turns, &labels[..1]).expect("the names are valid"),
+            turns: HistogramVec::new(turns, &outcome_labels[..1]).expect("the names are valid"),
             deactivated: counter(
                 "deactivated",
                 "Actors that the app has removed.",
-                &labels[..1],
+                &outcome_labels[..1],
             ),
             not_deactivated: counter(
                 "deactivated_failed",
                 "Actors that the app did not remove when asked.",
-                &labels[..1],
+                &outcome_labels[..1],
             ),
             moved: counter(
                 "rebalanced",
                 "Actors that the app had to give up for another host.",
-                &labels[..1],
+                &outcome_labels[..1],
             ),
             reminders: counter(
                 "reminders_fired",
                 "Reminders that the app was asked to handle.",
-                &labels,
+                &outcome_labels,
             ),
             timers: counter(
                 "timers_fired",
                 "Ticks of timers that the app was asked to handle.",
-                &labels,
+                &outcome_labels,
             ),
-            dropped: counter(
+            dropped_ticks: counter(
                 "timers_dropped",
                 "Ticks whose timer did not exist any more.",
-                &labels[..1],
+                &outcome_labels[..1],
             ),
             carried_reads: IntCounter::new(
                 "callboard_carried_reads_total",
@@ -183,7 +183,7 @@ impl Default for HostCounters {
 impl HostCounters {
     /// Registers the counters with the node's metrics.
     pub fn register(&self, metrics: &Metrics) {
-        let fired = [&self.reminders, &self.timers, &self.dropped];
+        let fired = [&self.reminders, &self.timers, &self.dropped_ticks];
         for counter in [&self.deactivated, &self.not_deactivated, &self.moved]
             .into_iter()
             .chain(fired)
@@ -217,7 +217,7 @@ impl HostCounters {
 
     /// Counts a tick whose timer was gone by the time of its turn.
     pub(super) fn record_dropped_tick(&self, actor_type: &str) {
-        self.dropped.with_label_values(&[actor_type]).inc();
+        self.dropped_ticks.with_label_values(&[actor_type]).inc();
     }
 
     pub(super) fn record_deactivation(&self, actor_type: &str, is_done: bool) {

@@ -53,7 +53,7 @@ impl ActorDrain<'_> {
     /// turns, and ends every activation with a `DELETE` to the app within the rest of `grace`.
     /// Returns false if the time was not enough.
     pub async fn run(&self, grace: Duration, turn_deadline: Instant) -> bool {
-        let end = clock::monotonic().saturating_add(grace);
+        let grace_end = clock::monotonic().saturating_add(grace);
         for state in self.owners.serving() {
             state.stop_firing();
         }
@@ -63,10 +63,10 @@ impl ActorDrain<'_> {
         if has_other_owners {
             self.finish_hosted_turns(turn_deadline).await;
         }
-        let has_cut_none = self.finish_handed_turns(turn_deadline).await;
+        let handed_turns_finished = self.finish_handed_turns(turn_deadline).await;
 
         let now = clock::monotonic();
-        let successor_wait = SUCCESSOR_WAIT.min(end.saturating_since(now) / 2);
+        let successor_wait = SUCCESSOR_WAIT.min(grace_end.saturating_since(now) / 2);
         self.wait_for_successors(now.saturating_add(successor_wait))
             .await;
         OwnerState::quiesce(
@@ -96,12 +96,12 @@ impl ActorDrain<'_> {
         let quiet = |host: &ActorHost, counts: MailboxCounts| {
             host.is_quiet() && counts.activations == 0 && counts.running == 0
         };
-        let finished = self.wait_until(end, quiet).await;
+        let finished = self.wait_until(grace_end, quiet).await;
 
         let actors = self
             .host
             .remover()
-            .clear(end.saturating_since(clock::monotonic()))
+            .clear(grace_end.saturating_since(clock::monotonic()))
             .await;
         if actors > 0 {
             tracing::info!(
@@ -111,7 +111,9 @@ impl ActorDrain<'_> {
         }
 
         // Actors whose `DELETE` takes long are not a reason to report a failure.
-        has_cut_none && !is_blocked && (finished || (self.host.is_quiet() && !self.runs_calls()))
+        handed_turns_finished
+            && !is_blocked
+            && (finished || (self.host.is_quiet() && !self.runs_calls()))
     }
 
     /// Whether turns still run while calls are held back.
@@ -223,7 +225,7 @@ impl ActorDrain<'_> {
     ) -> bool {
         loop {
             // Even if this node has no owners, `done` must check the host.
-            let nothing = std::iter::once(MailboxCounts::default());
+            let empty_counts = std::iter::once(MailboxCounts::default());
             let counts: Vec<_> = self
                 .owners
                 .all()
@@ -232,7 +234,7 @@ impl ActorDrain<'_> {
                 .collect();
             if counts
                 .into_iter()
-                .chain(nothing)
+                .chain(empty_counts)
                 .all(|counts| done(self.host, counts))
             {
                 return true;

@@ -247,7 +247,7 @@ impl ActorRows<'_> {
         *actor.namespace == *self.namespace
             && self
                 .actor_type
-                .is_none_or(|kind| *actor.actor_type == *kind)
+                .is_none_or(|actor_type| *actor.actor_type == *actor_type)
             && self.id.is_none_or(|id| *actor.actor_id == *id)
     }
 }
@@ -263,22 +263,24 @@ impl RowFilter for ActorRows<'_> {
     }
 
     fn evaluate(&self, actor: &ActorKey, _key: &str) -> FilterVerdict {
-        let kind = &*actor.actor_type;
+        let actor_type = &*actor.actor_type;
         let id = &*actor.actor_id;
-        if *actor.namespace != *self.namespace || self.actor_type.is_some_and(|only| kind > only) {
+        if *actor.namespace != *self.namespace
+            || self.actor_type.is_some_and(|wanted| actor_type > wanted)
+        {
             return FilterVerdict::Stop;
         }
 
         match (self.actor_type, self.id) {
-            (Some(only), _) if kind < only => FilterVerdict::SkipTo(before_actor(
+            (Some(wanted), _) if actor_type < wanted => FilterVerdict::SkipTo(before_actor(
                 self.namespace,
-                only,
+                wanted,
                 self.id.unwrap_or_default(),
             )),
             (_, None) => FilterVerdict::Match,
-            (_, Some(only)) if id == only => FilterVerdict::Match,
-            (_, Some(only)) if id < only => {
-                FilterVerdict::SkipTo(before_actor(self.namespace, kind, only))
+            (_, Some(wanted)) if id == wanted => FilterVerdict::Match,
+            (_, Some(wanted)) if id < wanted => {
+                FilterVerdict::SkipTo(before_actor(self.namespace, actor_type, wanted))
             }
             (Some(_), Some(_)) => FilterVerdict::Stop,
             (None, Some(_)) => FilterVerdict::SkipTo(after_type(actor)),
@@ -307,29 +309,29 @@ impl<'a, A: Fn(&str) -> &'a str> RowFilter for PrefixRows<'a, A> {
             .filter_map(|app| match strip_part(self.prefix, app) {
                 PrefixRest::All => Some(""),
                 PrefixRest::Remainder(rest) => Some(first_part(rest)),
-                PrefixRest::None => None,
+                PrefixRest::Mismatch => None,
             });
         first_types
             .min()
-            .map(|kind| before_actor(self.namespace, kind, ""))
+            .map(|actor_type| before_actor(self.namespace, actor_type, ""))
     }
 
     fn evaluate(&self, actor: &ActorKey, key: &str) -> FilterVerdict {
-        let kind = &*actor.actor_type;
+        let actor_type = &*actor.actor_type;
         let id = &*actor.actor_id;
         if *actor.namespace != *self.namespace {
             return FilterVerdict::Stop;
         }
 
-        let type_prefix = match strip_part(self.prefix, (self.app_for_type)(kind)) {
+        let type_prefix = match strip_part(self.prefix, (self.app_for_type)(actor_type)) {
             PrefixRest::All => return FilterVerdict::Match,
             PrefixRest::Remainder(rest) => rest,
-            PrefixRest::None => return self.skip_type(actor),
+            PrefixRest::Mismatch => return self.skip_type(actor),
         };
-        let id_prefix = match strip_part(type_prefix, kind) {
+        let id_prefix = match strip_part(type_prefix, actor_type) {
             PrefixRest::All => return FilterVerdict::Match,
             PrefixRest::Remainder(rest) => rest,
-            PrefixRest::None => return self.skip_type(actor),
+            PrefixRest::Mismatch => return self.skip_type(actor),
         };
 
         match strip_part(id_prefix, id) {
@@ -337,11 +339,11 @@ impl<'a, A: Fn(&str) -> &'a str> RowFilter for PrefixRows<'a, A> {
             PrefixRest::Remainder(rest) => match_key_prefix(actor, key, rest),
             // An id that matches begins with the first part of the remaining prefix, so it does not
             // sort before that.
-            PrefixRest::None if id < first_part(id_prefix) => {
-                FilterVerdict::SkipTo(before_actor(self.namespace, kind, first_part(id_prefix)))
-            }
-            PrefixRest::None if id > id_prefix => FilterVerdict::SkipTo(after_type(actor)),
-            PrefixRest::None => FilterVerdict::SkipTo(after_actor(actor)),
+            PrefixRest::Mismatch if id < first_part(id_prefix) => FilterVerdict::SkipTo(
+                before_actor(self.namespace, actor_type, first_part(id_prefix)),
+            ),
+            PrefixRest::Mismatch if id > id_prefix => FilterVerdict::SkipTo(after_type(actor)),
+            PrefixRest::Mismatch => FilterVerdict::SkipTo(after_actor(actor)),
         }
     }
 }
@@ -404,15 +406,15 @@ impl<A> StateRowsByPrefix<'_, A> {
 impl<A> PrefixRows<'_, A> {
     /// Returns the verdict for a row whose type does not match.
     fn skip_type(&self, actor: &ActorKey) -> FilterVerdict {
-        let kind = &*actor.actor_type;
+        let actor_type = &*actor.actor_type;
         // A type that matches begins with the remaining prefix, or is shorter and sorts before it.
         let is_beyond = self
             .apps
             .iter()
             .all(|app| match strip_part(self.prefix, app) {
                 PrefixRest::All => false,
-                PrefixRest::Remainder(rest) => kind > rest && !kind.starts_with(rest),
-                PrefixRest::None => true,
+                PrefixRest::Remainder(rest) => actor_type > rest && !actor_type.starts_with(rest),
+                PrefixRest::Mismatch => true,
             });
 
         if is_beyond {
@@ -459,7 +461,7 @@ enum PrefixRest<'a> {
     All,
     Remainder(&'a str),
     /// The prefix does not match the part.
-    None,
+    Mismatch,
 }
 
 /// Strips `part` and the following separator from `prefix`.
@@ -469,10 +471,10 @@ fn strip_part<'a>(prefix: &'a str, part: &str) -> PrefixRest<'a> {
             Some("") => PrefixRest::All,
             Some(rest) => PrefixRest::Remainder(rest),
             None if "||".starts_with(rest) => PrefixRest::All,
-            None => PrefixRest::None,
+            None => PrefixRest::Mismatch,
         },
         None if part.starts_with(prefix) => PrefixRest::All,
-        None => PrefixRest::None,
+        None => PrefixRest::Mismatch,
     }
 }
 

@@ -26,7 +26,8 @@ use crate::router::{ActorRouter, RouteTarget};
 /// How many rows of a bucket are read at a time.
 const STATE_PAGE_ROWS: usize = 1_000;
 /// How many dropped firings a partition keeps.
-pub(crate) const MAX_DROPPED_FIRINGS: usize = callboard_machine::limits::MAX_DROPPED as usize;
+pub(crate) const MAX_DROPPED_FIRINGS: usize =
+    callboard_machine::limits::MAX_DROPPED_FIRINGS as usize;
 
 /// The first rows of all partitions, in order.
 #[derive(Debug)]
@@ -107,7 +108,7 @@ impl RowGatherer {
             .await?;
 
         let ScanPage { rows, more } = pages.pop().ok_or_else(wrong_row_kind)?;
-        let rows = StateRow::take(rows).ok_or_else(wrong_row_kind)?;
+        let rows = StateRow::from_scan_rows(rows).ok_or_else(wrong_row_kind)?;
         let more = more || rows.len() >= STATE_PAGE_ROWS;
         Ok((rows, more))
     }
@@ -131,7 +132,7 @@ impl RowGatherer {
                 })
                 .await?;
             let more = page.more;
-            let found = R::take(page.rows);
+            let found = R::from_scan_rows(page.rows);
             rows.extend(found.ok_or_else(wrong_row_kind)?);
 
             let at_limit = rows.len() >= limit;

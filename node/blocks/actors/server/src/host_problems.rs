@@ -25,7 +25,7 @@ pub(crate) struct HostProblems {
     /// The namespace of the app.
     pub namespace: Arc<str>,
     /// The types in `--commit-at-turn-end`.
-    pub committing: Vec<String>,
+    pub turn_end_types: Vec<String>,
     pub owners: PartitionOwners,
     pub unhosted: Arc<Mutex<UnhostedTypes>>,
     pub tasks: Tasks,
@@ -112,7 +112,7 @@ impl HostProblems {
         };
 
         let not_hosted = self
-            .committing
+            .turn_end_types
             .iter()
             .filter(|name| !hosted.types.contains_key(name.as_str()))
             .map(|name| {

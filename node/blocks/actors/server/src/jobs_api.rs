@@ -13,7 +13,7 @@ mod operations;
 mod route;
 
 use ::http::Request;
-use callboard_handler::{DaprApi, Handling, UnaryCall};
+use callboard_handler::{DaprApi, HandlerFuture, UnaryCall};
 use callboard_http::body::Body;
 
 pub use context::JobApi;
@@ -23,11 +23,11 @@ impl DaprApi for JobApi {
     type Route = JobRoute;
     type Method = JobRpc;
 
-    fn serve_http(&self, route: JobRoute, request: Request<Body>) -> Handling<'_> {
+    fn serve_http(&self, route: JobRoute, request: Request<Body>) -> HandlerFuture<'_> {
         Box::pin(http::handle(self, route, request.into_body()))
     }
 
-    fn serve_grpc<'a>(&'a self, method: JobRpc, call: UnaryCall<'a>) -> Handling<'a> {
+    fn serve_grpc<'a>(&'a self, method: JobRpc, call: UnaryCall<'a>) -> HandlerFuture<'a> {
         Box::pin(grpc::handle(self, method, call.message))
     }
 }

@@ -216,12 +216,12 @@ impl LiveCallReporter {
     fn calls(&self, min_age: Duration) -> CallsResponse {
         let owned = self.owned();
         let before = clock::monotonic().saturating_sub(min_age);
-        let ages: Vec<(bool, Instant)> = owned
+        let starts: Vec<(bool, Instant)> = owned
             .iter()
             .flat_map(|state| state.scheduler.calls.ages())
             .collect();
-        let (running, turns_until) = count_and_cutoff(&ages, false, before);
-        let (waiting, waits_until) = count_and_cutoff(&ages, true, before);
+        let (running, turns_until) = count_and_cutoff(&starts, false, before);
+        let (waiting, waits_until) = count_and_cutoff(&starts, true, before);
 
         let mut calls = Vec::new();
         for state in &owned {
@@ -327,8 +327,8 @@ impl LiveCallReporter {
 
 /// Counts the waiting or the running calls, as `waits` selects, and returns the latest start time
 /// that is reported for them: `before`, or an earlier one if there are too many.
-fn count_and_cutoff(ages: &[(bool, Instant)], waits: bool, before: Instant) -> (usize, Instant) {
-    let mut starts: Vec<Instant> = ages
+fn count_and_cutoff(calls: &[(bool, Instant)], waits: bool, before: Instant) -> (usize, Instant) {
+    let mut starts: Vec<Instant> = calls
         .iter()
         .filter(|age| age.0 == waits)
         .map(|age| age.1)

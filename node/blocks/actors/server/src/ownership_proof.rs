@@ -62,12 +62,12 @@ impl OwnershipProver {
         let Some(state) = states.get(random as usize % states.len().max(1)) else {
             let map = self.router.partitions.map();
             let all = map.ranges().map(|range| range.partition);
-            let owned: Vec<_> = all
+            let with_known_owner: Vec<_> = all
                 .filter(|partition| self.router.knows_owner(*partition))
                 .collect();
             let fallback = PartitionId(random % map.count());
-            let partition = owned
-                .get(random as usize % owned.len().max(1))
+            let partition = with_known_owner
+                .get(random as usize % with_known_owner.len().max(1))
                 .copied()
                 .unwrap_or(fallback);
 

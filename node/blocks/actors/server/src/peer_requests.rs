@@ -156,7 +156,7 @@ async fn handle_ping(
         .owners()
         .all()
         .into_iter()
-        .partition(|owner| owner.confirm(host, lease_end));
+        .partition(|owner| owner.renew_host_lease(host, lease_end));
     let handing = others.iter().filter(|owner| owner.is_handing_over());
 
     Ok(wire::Pong {

@@ -91,7 +91,7 @@ impl Actors {
         block: &BlockContext,
         context: OwnerContext,
         owners: &PartitionOwners,
-        local: Option<LocalNodes>,
+        local_nodes: Option<LocalNodes>,
     ) -> Self {
         let BlockContext { config, groups, .. } = block;
         let node = context.node;
@@ -99,12 +99,12 @@ impl Actors {
         let tasks = context.tasks.clone();
 
         owners.reconcile(groups.partitions(), &context, &tasks);
-        let held = owners.clone().follow_held_partitions(
+        let follow_partitions = owners.clone().follow_held_partitions(
             groups.watch_partitions(),
             context.clone(),
             tasks.clone(),
         );
-        tasks.spawn(TaskKind::Service, "partitions", held);
+        tasks.spawn(TaskKind::Service, "partitions", follow_partitions);
 
         let host = context.hosts.local().clone();
         let stop = Arc::new(StopFlags::default());
@@ -127,7 +127,7 @@ impl Actors {
             tasks: tasks.clone(),
         });
 
-        Self::spawn_app_tasks(config, &router, &host, block.meta.clone(), local);
+        Self::spawn_app_tasks(config, &router, &host, block.meta.clone(), local_nodes);
         let timers = TimerRunner {
             node,
             router: router.clone(),
@@ -167,7 +167,7 @@ impl Actors {
         router: &ActorRouter,
         host: &ActorHost,
         meta: MetaClient,
-        local: Option<LocalNodes>,
+        local_nodes: Option<LocalNodes>,
     ) {
         let node = router.node;
         let cluster = router.cluster;
@@ -199,7 +199,7 @@ impl Actors {
             host: host.clone(),
             meta,
             may_store: config.role.is_none(),
-            neighbours: local.filter(|_| config.join.is_empty()),
+            neighbours: local_nodes.filter(|_| config.join.is_empty()),
             tasks: tasks.clone(),
         };
         tasks.spawn(TaskKind::Service, "register-types", registrar.run());
@@ -214,7 +214,7 @@ impl Actors {
             unhosted: unhosted.clone(),
             catalog: router.catalog.clone(),
             namespace: router.namespace.clone(),
-            committing: config.commit_at_turn_end.clone(),
+            turn_end_types: config.commit_at_turn_end.clone(),
             tasks: tasks.clone(),
         };
 
@@ -254,7 +254,7 @@ impl Actors {
     /// # Errors
     ///
     /// The error of the last attempt, if no owner has proved that within `timeout`.
-    pub async fn prove(&self, timeout: Duration) -> Result<OwnershipProof, OwnerError> {
+    pub async fn prove_ownership(&self, timeout: Duration) -> Result<OwnershipProof, OwnerError> {
         self.inner.prover.prove(timeout).await
     }
 
@@ -655,7 +655,7 @@ impl Actors {
     ///
     /// [`Error::Owner`] if a partition has no owner, or has the hold of a later run. Others may
     /// have taken this one.
-    pub async fn set_hold(&self, hold: RestoreHold) -> Result<(), Error> {
+    pub async fn set_restore_hold(&self, hold: RestoreHold) -> Result<(), Error> {
         self.loader()
             .broadcast(PartitionLoad {
                 hold: Some(hold),
@@ -706,7 +706,9 @@ impl Actors {
     /// timers.
     pub(crate) async fn hosts_actor(&self, actor: &ActorKey) -> bool {
         let host = &self.inner.host;
-        host.is_active(actor) || host.has_turn(actor) || self.hosts_type(&actor.actor_type).await
+        host.is_active(actor)
+            || host.is_in_turn_or_removal(actor)
+            || self.hosts_type(&actor.actor_type).await
     }
 
     /// Registers a reminder. It is on disk when this returns.
@@ -910,7 +912,7 @@ impl Actors {
     }
 
     /// How many timers the actors of each type have on this node.
-    pub fn timers(&self) -> BTreeMap<Arc<str>, usize> {
+    pub fn timer_counts(&self) -> BTreeMap<Arc<str>, usize> {
         self.inner.host.timers().count_by_type()
     }
 }

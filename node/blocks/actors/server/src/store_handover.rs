@@ -75,8 +75,8 @@ pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, timeout: Durati
 /// # Errors
 ///
 /// The file exists, and cannot be read or removed.
-pub fn take_handover(path: &Path) -> io::Result<StoreHandover> {
-    let file = path.join(HANDOVER_FILE);
+pub fn take_handover(dir: &Path) -> io::Result<StoreHandover> {
+    let file = dir.join(HANDOVER_FILE);
     let bytes = match fs::read(&file) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -88,15 +88,15 @@ pub fn take_handover(path: &Path) -> io::Result<StoreHandover> {
 
     // If this cannot be read, the active actors end, which is always safe.
     let handover =
-        checksum::open_bytes(&bytes).and_then(|bytes| wire::StoreHandover::decode(bytes).ok());
+        checksum::unseal_bytes(&bytes).and_then(|bytes| wire::StoreHandover::decode(bytes).ok());
     Ok(handover
         .map(convert_handover::decode_store_handover)
         .unwrap_or_default())
 }
 
-fn write_handover(path: &Path, handover: &StoreHandover) -> io::Result<()> {
+fn write_handover(dir: &Path, handover: &StoreHandover) -> io::Result<()> {
     let encoded = convert_handover::encode_store_handover(handover).encode_to_vec();
-    fs::write(path.join(HANDOVER_FILE), checksum::seal_bytes(encoded))
+    fs::write(dir.join(HANDOVER_FILE), checksum::seal_bytes(encoded))
 }
 
 #[cfg(test)]

@@ -138,7 +138,7 @@ impl TimerRunner {
             Ok(response) if response.status().is_success() => {}
             // It was deleted, or the actor has created it again on another node.
             Err(Error::Owner(OwnerError::Unwanted)) if exists() => {
-                timers.remove(&tick.actor, &tick.name)
+                timers.remove_local(&tick.actor, &tick.name)
             }
             Err(Error::Owner(OwnerError::Unwanted)) => {}
             Ok(response) => {

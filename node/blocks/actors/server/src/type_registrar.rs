@@ -36,7 +36,7 @@ impl TypeRegistrar {
     pub async fn run(self) {
         let mut app = self.host.app();
         let mut meta = self.meta.watch();
-        let mut registered: Option<u64> = None;
+        let mut registered_digest: Option<u64> = None;
 
         loop {
             let hosted = app
@@ -47,11 +47,11 @@ impl TypeRegistrar {
             meta.mark_unchanged();
 
             let done = match hosted {
-                Some(hosted) if registered != Some(hosted.digest) => {
+                Some(hosted) if registered_digest != Some(hosted.digest) => {
                     let done = self
                         .register(hosted.types.keys().map(|name| name.to_string()).collect())
                         .await;
-                    registered = done.then_some(hosted.digest);
+                    registered_digest = done.then_some(hosted.digest);
                     done
                 }
                 // The node's first record, with its old role, may be committed after the one from

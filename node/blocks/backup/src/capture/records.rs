@@ -19,7 +19,7 @@ use crate::{BackupRecord, CommandChanges, RecordChange, RecordName};
 pub fn from_rows(
     log: PartitionId,
     rows: &[CapturedWrite],
-    has_secrets: bool,
+    include_secrets: bool,
 ) -> Result<Vec<BackupRecord>, Error> {
     let record = |change: RecordChange| {
         if let RecordChange::Put(record) = change {
@@ -28,7 +28,7 @@ pub fn from_rows(
             None
         }
     };
-    Ok(decode_writes(log, rows, has_secrets)?
+    Ok(decode_writes(log, rows, include_secrets)?
         .into_iter()
         .filter_map(record)
         .collect())
@@ -38,11 +38,11 @@ pub fn from_rows(
 pub fn from_commands(
     log: PartitionId,
     commands: &[CapturedCommand],
-    has_secrets: bool,
+    include_secrets: bool,
 ) -> Result<Vec<CommandChanges>, Error> {
     let mut decoded = Vec::new();
     for command in commands {
-        let changes = decode_writes(log, &command.writes, has_secrets)?;
+        let changes = decode_writes(log, &command.writes, include_secrets)?;
         if !changes.is_empty() {
             decoded.push(CommandChanges {
                 log: log.0,
@@ -57,24 +57,24 @@ pub fn from_commands(
 /// Returns the records of the actor types. All other rows of the meta group describe the nodes of
 /// one cluster, and are of no use to another.
 pub fn actor_types(state: &MetaState) -> Vec<BackupRecord> {
-    let record =
+    let to_record =
         |((namespace, actor_type), app): (&(String, String), &String)| BackupRecord::ActorType {
             namespace: namespace.clone(),
             actor_type: actor_type.clone(),
             app: app.clone(),
         };
-    state.types.iter().map(record).collect()
+    state.types.iter().map(to_record).collect()
 }
 
 fn decode_writes(
     log: PartitionId,
     writes: &[CapturedWrite],
-    has_secrets: bool,
+    include_secrets: bool,
 ) -> Result<Vec<RecordChange>, Error> {
     let mut changes = Vec::with_capacity(writes.len());
     for write in writes {
         let row = CapturedRow::decode(log, write)?;
-        if has_secrets || !is_secret(&row) {
+        if include_secrets || !is_secret(&row) {
             changes.push(to_change(row));
         }
     }

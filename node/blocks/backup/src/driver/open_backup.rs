@@ -42,7 +42,7 @@ pub(super) struct OpenBackup {
     /// When the next check of its objects is due.
     pub(super) check_due: Instant,
     /// When this driver has begun or continued it.
-    pub(super) opened: Instant,
+    pub(super) opened_at: Instant,
 }
 
 impl OpenBackup {
@@ -73,7 +73,7 @@ impl OpenBackup {
             rows: 0,
             committed: None,
             check_due: clock::runtime(),
-            opened: clock::runtime(),
+            opened_at: clock::runtime(),
         })
     }
 
@@ -97,7 +97,7 @@ impl OpenBackup {
             rows: summary.rows,
             committed: Some((summary, positions)),
             check_due: clock::runtime(),
-            opened: clock::runtime(),
+            opened_at: clock::runtime(),
         }))
     }
 
@@ -174,7 +174,7 @@ impl OpenBackup {
         }
 
         while self.positions.ends != cut.ends {
-            match self.positions.add_fork(cut) {
+            match self.positions.add_split_log(cut) {
                 // The scan of the parent leaves the child's rows out since the split.
                 Some(log) if self.committed.is_none() => self
                     .pending_scans
@@ -190,12 +190,12 @@ impl OpenBackup {
         self.check_objects().await?;
 
         let at = Timestamp::from_micros(cut.at_micros);
-        let is_current = self.committed.as_ref().is_some_and(|(summary, positions)| {
+        let is_manifest_current = self.committed.as_ref().is_some_and(|(summary, positions)| {
             *positions == self.positions
                 && (summary.last_cut..summary.last_cut.saturating_add(IDLE_MANIFEST_INTERVAL))
                     .contains(&at)
         });
-        if !is_current {
+        if !is_manifest_current {
             let resume = serde_json::to_value(&self.positions).unwrap_or_default();
             let summary = self
                 .writer

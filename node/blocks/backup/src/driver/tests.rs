@@ -384,12 +384,12 @@ async fn a_backup_that_has_lost_any_object_gets_a_new_base() {
         .unwrap();
         driver.take_cut().await.unwrap();
         assert!(
-            driver.saved_until.is_none() && driver.progress().broken.is_some(),
+            driver.saved_until.is_none() && driver.progress().broken_reason.is_some(),
             "{lost}"
         );
         settle(&mut driver).await;
         assert_eq!(
-            (restored(&store).await, driver.progress().broken),
+            (restored(&store).await, driver.progress().broken_reason),
             (Some(cluster.rows()), None)
         );
     }
@@ -427,7 +427,7 @@ async fn a_failure_of_the_store_is_told_at_once_and_one_of_the_cluster_is_not() 
     }
     let progress = driver.progress();
     assert!(
-        progress.is_store_failing && progress.trouble.is_some(),
+        progress.is_store_failing && progress.failure.is_some(),
         "{progress:?}"
     );
 }

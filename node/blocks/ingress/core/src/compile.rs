@@ -17,10 +17,10 @@ pub struct BundleCompiler<'a> {
     /// The files of the bundle that is being compiled: the proxy, or a shared flow that it calls.
     pub files: Arc<BundleFiles>,
     /// The name of the policy that is being compiled.
-    pub step: String,
+    pub policy_name: String,
     /// The name of the proxy and a slash: the prefix of its policies in the environment's
     /// `callouts`.
-    pub owner: String,
+    pub proxy_prefix: String,
 }
 
 impl BundleCompiler<'_> {
@@ -65,7 +65,7 @@ impl BundleCompiler<'_> {
 
     /// Registers an output variable of this policy, such as `servicecallout.SC.failed`.
     pub fn policy_variable(&mut self, kind: &str, name: &str) -> VariableId {
-        let full_name = format!("{kind}.{}.{name}", self.step);
+        let full_name = format!("{kind}.{}.{name}", self.policy_name);
         self.names.output(&full_name)
     }
 

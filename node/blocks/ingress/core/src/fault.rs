@@ -108,7 +108,7 @@ impl FlowFault {
             None,
         );
 
-        let mut response = fault.message();
+        let mut response = fault.to_response();
         response
             .headers
             .insert(RETRY_AFTER, HeaderValue::from_static("1"));
@@ -133,10 +133,10 @@ impl FlowFault {
     }
 
     /// The response to the client.
-    pub fn message(&self) -> HttpMessage {
+    pub fn to_response(&self) -> HttpMessage {
         match &self.response {
             Some(response) => (**response).clone(),
-            None => self.default_message(),
+            None => self.default_response(),
         }
     }
 
@@ -175,7 +175,7 @@ impl FlowFault {
         }
     }
 
-    fn default_message(&self) -> HttpMessage {
+    fn default_response(&self) -> HttpMessage {
         let mut message = HttpMessage::response(self.status);
         let mut detail = json!({ "errorcode": self.code });
         if let Some(reason) = self.reason {

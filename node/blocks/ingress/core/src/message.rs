@@ -295,7 +295,7 @@ fn needless_escape(text: &str) -> Option<char> {
 }
 
 /// Splits a path into an actor id and a method: `alice/add` becomes `alice` and `/add`.
-pub(crate) fn id_and_method(path: &str) -> Option<(String, String)> {
+pub(crate) fn split_actor_path(path: &str) -> Option<(String, String)> {
     let (id, method) = path.split_once('/').unwrap_or((path, ""));
     let id = percent_encoding::percent_decode_str(id)
         .decode_utf8()

@@ -110,14 +110,14 @@ impl TlsChoice {
             return from_bundle.cloned().or(from_server);
         };
 
-        let key = if bundle.key_store.is_some() {
+        let key_source = if bundle.key_store.is_some() {
             bundle
         } else {
             server
         };
         Some(Self {
-            key_store: key.key_store.clone(),
-            key_alias: key.key_alias.clone(),
+            key_store: key_source.key_store.clone(),
+            key_alias: key_source.key_alias.clone(),
             trust_store: bundle
                 .trust_store
                 .clone()
@@ -338,13 +338,13 @@ pub trait Outside:
 
     /// Counts a request against a quota. It does not fail: without the cluster, this node counts
     /// alone.
-    fn count(&self, request: QuotaRequest) -> impl Future<Output = QuotaResponse> + Send;
+    fn count_quota(&self, request: QuotaRequest) -> impl Future<Output = QuotaResponse> + Send;
 
     /// A value from this node's cache. `None`: there is none, or it has expired.
     fn cached(&self, key: &ScopedKey) -> Option<FlowValue>;
 
     /// Puts a value into this node's cache. The cache may drop it early to make space.
-    fn cache(&self, key: ScopedKey, value: FlowValue, time_to_live: Duration);
+    fn put_in_cache(&self, key: ScopedKey, value: FlowValue, time_to_live: Duration);
 
     /// Reads the value under a key of a map.
     ///

@@ -132,7 +132,7 @@ pub struct CompiledPolicy {
     pub is_enabled: bool,
     pub continues_on_error: bool,
     /// The name of the proxy and a slash.
-    owner: String,
+    proxy_prefix: String,
     failure: FailureVariables,
     pub action: PolicyAction,
 }
@@ -160,7 +160,7 @@ impl CompiledPolicy {
             compiler.names.current_use = outer;
             parsed?
         } else {
-            Self::check(element, compiler);
+            Self::warn_of_errors(element, compiler);
             PolicyAction::Nothing
         };
 
@@ -171,10 +171,10 @@ impl CompiledPolicy {
         let fails_open =
             matches!(&action, PolicyAction::ServiceCallout(callout) if callout.fails_open());
         Some(Self {
-            name: compiler.step.clone(),
+            name: compiler.policy_name.clone(),
             is_enabled,
             continues_on_error: fails_open || element.attribute_flag("continueOnError", false),
-            owner: compiler.owner.clone(),
+            proxy_prefix: compiler.proxy_prefix.clone(),
             failure: FailureVariables::for_policy(element, compiler),
             action,
         })
@@ -182,15 +182,15 @@ impl CompiledPolicy {
 
     /// Reports the errors of a policy that does not run. They are warnings, because the proxy works
     /// without it.
-    pub fn check(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
+    pub fn warn_of_errors(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
         let mut problems = ProblemList::default();
         let mut scratch = BundleCompiler {
             names: VariableNames::default(),
             problems: &mut problems,
             environment: compiler.environment,
             files: compiler.files.clone(),
-            step: element.attribute("name").unwrap_or_default().to_owned(),
-            owner: compiler.owner.clone(),
+            policy_name: element.attribute("name").unwrap_or_default().to_owned(),
+            proxy_prefix: compiler.proxy_prefix.clone(),
         };
         parse_action(element, &mut scratch);
 
@@ -260,7 +260,7 @@ impl CompiledPolicy {
             }
             PolicyAction::BasicAuthentication(basic) => basic.run(step, state),
             PolicyAction::OAuth(oauth) => oauth.run(step, state, outside).await,
-            PolicyAction::Quota(quota) => quota.run(&self.owner, state, outside).await,
+            PolicyAction::Quota(quota) => quota.run(&self.proxy_prefix, state, outside).await,
             PolicyAction::SpikeArrest(arrest) => arrest.run(state),
             PolicyAction::Convert(convert) => convert.run(step, state),
             PolicyAction::Xsl(xsl) => xsl.run(step, state),

@@ -9,7 +9,7 @@ const MAX_KEYS: usize = 100_000;
 /// The minimum time between scans for expired windows.
 const CLEANUP_INTERVAL_MS: u64 = 1_000;
 /// The number of steps in which a rolling window moves.
-const ROLLING_STEPS: i64 = 20;
+const ROLLING_BUCKETS: i64 = 20;
 /// How far in the future a count may lie before the clock is assumed to have been set back.
 const CLOCK_ROLLBACK_THRESHOLD_MS: i64 = 1_000;
 
@@ -39,7 +39,7 @@ impl PolicyWindows {
             if now.abs_diff(self.cleaned_at) >= CLEANUP_INTERVAL_MS {
                 self.cleaned_at = now;
                 self.windows
-                    .retain(|_, window| window.ends_at > now && !window.is_later_than(now));
+                    .retain(|_, window| window.ends_at > now && !window.has_future_counts(now));
             }
             if self.windows.len() >= MAX_KEYS {
                 return None;
@@ -56,72 +56,72 @@ struct QuotaWindow {
     ends_at: i64,
     /// The start time and the count of each step, the oldest first. Windows that do not roll have
     /// one.
-    steps: Vec<(i64, u64)>,
+    buckets: Vec<(i64, u64)>,
 }
 
 impl QuotaWindow {
     fn used(&self) -> u64 {
-        self.steps
+        self.buckets
             .iter()
             .map(|(_, count)| *count)
             .fold(0, u64::saturating_add)
     }
 
     /// Whether the clock was set back after the last count.
-    fn is_later_than(&self, now: i64) -> bool {
-        self.steps.last().is_some_and(|(started_at, _)| {
+    fn has_future_counts(&self, now: i64) -> bool {
+        self.buckets.last().is_some_and(|(started_at, _)| {
             *started_at > now.saturating_add(CLOCK_ROLLBACK_THRESHOLD_MS)
         })
     }
 
     /// Drops the counts that are outside of the window at `now`.
     fn advance(&mut self, request: &QuotaRequest, now: i64) {
-        let window = i64::try_from(request.window).unwrap_or(i64::MAX).max(1);
+        let window_ms = i64::try_from(request.window).unwrap_or(i64::MAX).max(1);
 
         // After the clock was set back, counts would stay until it reaches their time again. A
         // calendar window ends according to the new time anyway.
-        if !matches!(request.kind, QuotaKind::Calendar { .. }) && self.is_later_than(now) {
-            self.steps.clear();
+        if !matches!(request.kind, QuotaKind::Calendar { .. }) && self.has_future_counts(now) {
+            self.buckets.clear();
             self.ends_at = now;
         }
 
         match request.kind {
             QuotaKind::Rolling => {
-                self.steps
-                    .retain(|(started_at, _)| started_at.saturating_add(window) > now);
-                self.ends_at = now.saturating_add(window);
+                self.buckets
+                    .retain(|(started_at, _)| started_at.saturating_add(window_ms) > now);
+                self.ends_at = now.saturating_add(window_ms);
             }
             QuotaKind::Flexible if now < self.ends_at => {}
             QuotaKind::Calendar { start } => {
                 if now >= self.ends_at {
-                    self.steps.clear();
+                    self.buckets.clear();
                 }
                 // Set each time: a late request from another node may have used the length of the
                 // last month.
                 self.ends_at = now
-                    .saturating_sub((now - start).rem_euclid(window))
-                    .saturating_add(window);
+                    .saturating_sub((now - start).rem_euclid(window_ms))
+                    .saturating_add(window_ms);
             }
             QuotaKind::Flexible => {
-                self.steps.clear();
-                self.ends_at = now.saturating_add(window);
+                self.buckets.clear();
+                self.ends_at = now.saturating_add(window_ms);
             }
         }
     }
 
     fn add(&mut self, request: &QuotaRequest, now: i64) {
-        let step = match request.kind {
+        let bucket_ms = match request.kind {
             QuotaKind::Rolling => {
-                (i64::try_from(request.window).unwrap_or(i64::MAX) / ROLLING_STEPS).max(1)
+                (i64::try_from(request.window).unwrap_or(i64::MAX) / ROLLING_BUCKETS).max(1)
             }
             QuotaKind::Calendar { .. } | QuotaKind::Flexible => i64::MAX,
         };
 
-        match self.steps.last_mut() {
-            Some((started_at, count)) if now.saturating_sub(*started_at) < step => {
+        match self.buckets.last_mut() {
+            Some((started_at, count)) if now.saturating_sub(*started_at) < bucket_ms => {
                 *count = count.saturating_add(request.weight)
             }
-            Some(_) | None => self.steps.push((now, request.weight)),
+            Some(_) | None => self.buckets.push((now, request.weight)),
         }
     }
 }
@@ -156,7 +156,7 @@ impl QuotaBook {
                 .get_or_create(&request.key.key, now)
         {
             window.advance(request, now);
-            window.steps.push((now, used));
+            window.buckets.push((now, used));
         }
     }
 

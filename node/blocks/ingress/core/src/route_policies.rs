@@ -45,7 +45,7 @@ pub fn build_route_bundle(base_path: &str, route: &RouteSettings) -> Result<Bund
     if route.methods.as_ref().is_some_and(Vec::is_empty) {
         return Err("methods is empty".to_owned());
     }
-    let (mut verbs, methods): (Vec<&str>, Vec<&str>) = route
+    let (mut verbs, actor_methods): (Vec<&str>, Vec<&str>) = route
         .methods
         .iter()
         .flatten()
@@ -65,18 +65,18 @@ pub fn build_route_bundle(base_path: &str, route: &RouteSettings) -> Result<Bund
     bundle.add_cors(&verbs)?;
     bundle.add_http_method_check(&verbs);
     if let Some((RateLimitScope::Client, quota)) = &limit {
-        bundle.add("Quota", "rateLimit", quota, "");
+        bundle.add_step("Quota", "rateLimit", quota, "");
     }
     bundle.add_api_key_check()?;
     if let Some(jwt) = &route.jwt {
         bundle.add_jwt_check(jwt)?;
     }
-    bundle.add_actor_method_check(&methods)?;
+    bundle.add_actor_method_check(&actor_methods)?;
     if let Some((_, quota)) = limit
         .as_ref()
         .filter(|(scope, _)| *scope != RateLimitScope::Client)
     {
-        bundle.add("Quota", "rateLimit", quota, "");
+        bundle.add_step("Quota", "rateLimit", quota, "");
     }
     bundle.add_idempotency_key()?;
 
@@ -119,7 +119,7 @@ impl RouteBundle<'_> {
              <MatchRule action='ALLOW'>{sources}</MatchRule></IPRules>\
              <ValidateBasedOn>X_FORWARDED_FOR_LAST_IP</ValidateBasedOn>"
         );
-        self.add("AccessControl", "allowFrom", &rules, "");
+        self.add_step("AccessControl", "allowFrom", &rules, "");
         Ok(())
     }
 
@@ -180,7 +180,7 @@ impl RouteBundle<'_> {
             ),
         ];
 
-        self.add(
+        self.add_step(
             "CORS",
             "cors",
             &settings
@@ -206,7 +206,7 @@ impl RouteBundle<'_> {
                 "The route does not take this HTTP method",
                 &allow,
             );
-            self.add(
+            self.add_step(
                 "RaiseFault",
                 "methods",
                 &response,
@@ -225,7 +225,7 @@ impl RouteBundle<'_> {
                     "The path needs the id of an actor and a method",
                     "",
                 );
-                self.add(
+                self.add_step(
                     "RaiseFault",
                     "actorMethods",
                     &response,
@@ -254,7 +254,7 @@ impl RouteBundle<'_> {
             "The route does not publish this method",
             "",
         );
-        self.add(
+        self.add_step(
             "RaiseFault",
             "actorMethods",
             &response,
@@ -287,7 +287,7 @@ impl RouteBundle<'_> {
         }
 
         let name = escape_xml(name);
-        self.add(
+        self.add_step(
             "VerifyAPIKey",
             "apiKey",
             &format!("<APIKey ref='request.{variable}.{name}'/>"),
@@ -296,7 +296,7 @@ impl RouteBundle<'_> {
 
         // Remove the key, or the target could use it for other routes.
         let removal = format!("<Remove><{kind}s><{kind} name='{name}'/></{kind}s></Remove>");
-        self.add("AssignMessage", "withoutApiKey", &removal, "");
+        self.add_step("AssignMessage", "withoutApiKey", &removal, "");
         Ok(())
     }
 
@@ -335,7 +335,7 @@ impl RouteBundle<'_> {
             "TimeAllowance",
             &format!("{}s", jwt.leeway.unwrap_or(DEFAULT_LEEWAY_SECS)),
         ));
-        self.add("VerifyJWT", "jwt", &settings, "");
+        self.add_step("VerifyJWT", "jwt", &settings, "");
 
         let Some(claim) = &jwt.actor_id else {
             return Ok(());
@@ -350,7 +350,7 @@ impl RouteBundle<'_> {
         let claim = format!("'jwt.jwt.decoded.claim.{claim}'");
         let differs = format!("not (ingress.actor.id =| {claim} and {claim} =| ingress.actor.id)");
         let response = refusal(StatusCode::FORBIDDEN, "The token is not for this actor", "");
-        self.add("RaiseFault", "actorId", &response, &differs);
+        self.add_step("RaiseFault", "actorId", &response, &differs);
         Ok(())
     }
 
@@ -375,7 +375,7 @@ impl RouteBundle<'_> {
             "{sha256Hex(apiproxy.name)}/{sha256Hex(client_id)}",
         );
         let has_key = "request.header.idempotency-key != null";
-        self.add(
+        self.add_step(
             "AssignMessage",
             "idempotencyKey",
             &set(&(key + &client)),
@@ -388,7 +388,7 @@ impl RouteBundle<'_> {
                 "{sha256Hex(jwt.jwt.decoded.claim.iss)}/{sha256Hex(jwt.jwt.decoded.claim.sub)}",
             );
             let has_user = format!("{has_key} and jwt.jwt.decoded.claim.sub != null");
-            self.add("AssignMessage", "idempotencyUser", &set(&user), &has_user);
+            self.add_step("AssignMessage", "idempotencyUser", &set(&user), &has_user);
         }
         Ok(())
     }
@@ -458,7 +458,7 @@ impl RouteBundle<'_> {
     }
 
     /// Adds a policy as the next step. An empty `condition` always holds.
-    fn add(&mut self, kind: &str, name: &str, settings: &str, condition: &str) {
+    fn add_step(&mut self, kind: &str, name: &str, settings: &str, condition: &str) {
         // The first request of a client begins its window.
         let window = if kind == "Quota" { " type='flexi'" } else { "" };
         let policy = format!("<{kind} name='{name}'{window}>{settings}</{kind}>");

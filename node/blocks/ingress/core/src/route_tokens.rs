@@ -163,5 +163,5 @@ fn cookie_value<'a>(cookie: &'a [u8], name: &str) -> Option<&'a [u8]> {
 fn url_origin(url: &str) -> &str {
     url.match_indices('/')
         .nth(2)
-        .map_or(url, |(path, _)| &url[..path])
+        .map_or(url, |(path_start, _)| &url[..path_start])
 }

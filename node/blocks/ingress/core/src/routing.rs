@@ -418,9 +418,9 @@ fn route_target(
     {
         return Err("openCallbacks needs a route to an app or a service".to_owned());
     }
-    let open = OpenCallbacks::parse(route.open_callbacks.iter().map(String::as_str));
+    let open_callbacks = OpenCallbacks::parse(route.open_callbacks.iter().map(String::as_str));
     connection.properties.open_callbacks =
-        open.ok_or("openCallbacks: name each path, as in /paid or GET /orders")?;
+        open_callbacks.ok_or("openCallbacks: name each path, as in /paid or GET /orders")?;
     for method in route
         .methods
         .iter()
@@ -445,7 +445,7 @@ fn route_target(
         name: "default".to_owned(),
         flows,
         connection,
-        cap,
+        concurrency_cap: cap,
     })
 }
 

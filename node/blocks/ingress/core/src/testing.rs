@@ -298,7 +298,7 @@ impl Outside for TestIngress {
             .advance(i64::try_from(time.as_millis()).expect("a short time"));
     }
 
-    async fn count(&self, request: QuotaRequest) -> QuotaResponse {
+    async fn count_quota(&self, request: QuotaRequest) -> QuotaResponse {
         self.quotas.lock().count(&request, self.clock.now())
     }
 
@@ -306,7 +306,7 @@ impl Outside for TestIngress {
         self.cache.lock().get(key).cloned()
     }
 
-    fn cache(&self, key: ScopedKey, value: FlowValue, _: Duration) {
+    fn put_in_cache(&self, key: ScopedKey, value: FlowValue, _: Duration) {
         self.cache.lock().insert(key, value);
     }
 

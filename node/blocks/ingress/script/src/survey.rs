@@ -49,26 +49,27 @@ pub(crate) enum ScriptToken<'a> {
     /// A regular expression.
     Pattern,
     /// An operator or punctuation character.
-    Mark(char),
+    Punct(char),
 }
 
 impl ScriptSurvey {
     /// Adds what the tokens of one script mention.
     pub(crate) fn add(&mut self, tokens: &[(usize, ScriptToken<'_>)]) {
-        use ScriptToken::{Mark, Pattern, Text, Word};
+        use ScriptToken::{Pattern, Punct, Text, Word};
 
         for (index, (_, token)) in tokens.iter().enumerate() {
             let word = match token {
                 Word(word) => *word,
                 Text(text) => {
                     self.literals.insert(text.clone());
-                    if text.contains("://") && is_passed_on(&tokens[..index], &tokens[index + 1..])
+                    if text.contains("://")
+                        && may_be_called_url(&tokens[..index], &tokens[index + 1..])
                     {
                         self.addresses.insert(text.clone());
                     }
                     text.as_str()
                 }
-                Pattern | Mark(_) => continue,
+                Pattern | Punct(_) => continue,
             };
 
             self.uses_content |= ["content", "body"].contains(&word);
@@ -78,10 +79,10 @@ impl ScriptSurvey {
             }
 
             let (text, mentioned, written) = match &tokens[index + 1..] {
-                [(_, Mark('(')), (_, Text(name)), (_, Mark(',' | ')')), ..] => {
+                [(_, Punct('(')), (_, Text(name)), (_, Punct(',' | ')')), ..] => {
                     (name.as_str(), &mut self.variables, &mut self.written)
                 }
-                [(_, Mark('(')), (_, Text(start)), (_, Mark('+')), ..] => (
+                [(_, Punct('(')), (_, Text(start)), (_, Punct('+')), ..] => (
                     start.as_str(),
                     &mut self.prefixes,
                     &mut self.written_prefixes,
@@ -98,21 +99,26 @@ impl ScriptSurvey {
 
 /// Whether the literal between these tokens is assigned, returned, or given to a function that may
 /// call it.
-fn is_passed_on(before: &[(usize, ScriptToken<'_>)], after: &[(usize, ScriptToken<'_>)]) -> bool {
-    use ScriptToken::{Mark, Text, Word};
-    let is_examined = matches!(after, [(_, Mark('=' | '!' | '.')), ..]);
+fn may_be_called_url(
+    before: &[(usize, ScriptToken<'_>)],
+    after: &[(usize, ScriptToken<'_>)],
+) -> bool {
+    use ScriptToken::{Punct, Text, Word};
+    let is_examined = matches!(after, [(_, Punct('=' | '!' | '.')), ..]);
     let is_value = match before {
-        [.., (_, Mark('=' | '!' | '<' | '>')), (_, Mark('='))] => false,
-        [.., (_, Mark('.')), (_, Word(method)), (_, Mark('('))] => ["get", "send"].contains(method),
-        [.., (_, Word("RegExp")), (_, Mark('('))] => false,
+        [.., (_, Punct('=' | '!' | '<' | '>')), (_, Punct('='))] => false,
+        [.., (_, Punct('.')), (_, Word(method)), (_, Punct('('))] => {
+            ["get", "send"].contains(method)
+        }
+        [.., (_, Word("RegExp")), (_, Punct('('))] => false,
         [
             ..,
             (_, Word("setVariable")),
-            (_, Mark('(')),
+            (_, Punct('(')),
             (_, Text(_)),
-            (_, Mark(',')),
+            (_, Punct(',')),
         ] => true,
-        [.., (_, Mark('=' | '(' | ':' | '?' | '|') | Word("return"))] => true,
+        [.., (_, Punct('=' | '(' | ':' | '?' | '|') | Word("return"))] => true,
         _ => false,
     };
 
@@ -124,31 +130,31 @@ fn is_passed_on(before: &[(usize, ScriptToken<'_>)], after: &[(usize, ScriptToke
 pub(crate) fn find_unsupported_feature(
     tokens: &[(usize, ScriptToken<'_>)],
 ) -> Option<(usize, String)> {
-    use ScriptToken::{Mark, Word};
+    use ScriptToken::{Punct, Word};
     (0..tokens.len()).find_map(|index| {
-        let is_member = index > 0 && tokens[index - 1].1 == Mark('.');
+        let is_member = index > 0 && tokens[index - 1].1 == Punct('.');
         let feature = match &tokens[index..] {
-            [(_, Mark('.')), (_, Word("asXML")), ..] => "asXML is E4X".to_owned(),
-            [(_, Mark('.')), (_, Mark('@')), ..] => "@ is E4X".to_owned(),
-            [(_, Mark('=')), (_, Mark('<')), (_, Word(_)), ..] => {
+            [(_, Punct('.')), (_, Word("asXML")), ..] => "asXML is E4X".to_owned(),
+            [(_, Punct('.')), (_, Punct('@')), ..] => "@ is E4X".to_owned(),
+            [(_, Punct('=')), (_, Punct('<')), (_, Word(_)), ..] => {
                 "an XML literal is E4X".to_owned()
             }
             [(_, Word("for")), (_, Word("each")), ..] => "for each is E4X".to_owned(),
             [
                 (_, Word("new")),
                 (_, Word(class @ ("XML" | "XMLList"))),
-                (_, Mark('(')),
+                (_, Punct('(')),
                 ..,
             ] => format!("{class} is E4X"),
             _ if is_member => return None,
-            [(_, Word("java")), (_, Mark('.')), (_, Word(name)), ..]
+            [(_, Word("java")), (_, Punct('.')), (_, Word(name)), ..]
                 if JAVA_PACKAGES.contains(name) =>
             {
                 format!("java.{name} is Java")
             }
             [
                 (_, Word(root @ ("Packages" | "javax"))),
-                (_, Mark('.')),
+                (_, Punct('.')),
                 (_, Word(name)),
                 ..,
             ] => {
@@ -156,7 +162,7 @@ pub(crate) fn find_unsupported_feature(
             }
             [
                 (_, Word(name @ ("importPackage" | "importClass" | "JavaImporter"))),
-                (_, Mark('(')),
+                (_, Punct('(')),
                 ..,
             ] => {
                 format!("{name} is Java")
@@ -212,13 +218,13 @@ pub(crate) fn tokenize(text: &str) -> Vec<(usize, ScriptToken<'_>)> {
                     continue;
                 }
                 braces.push(true);
-                ScriptToken::Mark('+')
+                ScriptToken::Punct('+')
             }
             '{' => {
                 braces.push(false);
-                ScriptToken::Mark('{')
+                ScriptToken::Punct('{')
             }
-            _ => ScriptToken::Mark(letter),
+            _ => ScriptToken::Punct(letter),
         };
         tokens.push((line, token));
     }
@@ -230,7 +236,7 @@ fn expects_value(before: Option<&(usize, ScriptToken<'_>)>) -> bool {
     match before.map(|(_, token)| token) {
         None => true,
         Some(ScriptToken::Word(word)) => KEYWORDS_BEFORE_VALUE.contains(word),
-        Some(ScriptToken::Mark(mark)) => !")]+-".contains(*mark),
+        Some(ScriptToken::Punct(mark)) => !")]+-".contains(*mark),
         Some(ScriptToken::Text(_) | ScriptToken::Pattern) => false,
     }
 }

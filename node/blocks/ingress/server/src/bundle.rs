@@ -47,7 +47,7 @@ impl BundleSource {
         shared_flows: &'a BTreeMap<String, Arc<BundleFiles>>,
         environment: &'a IngressEnvironment,
     ) -> ProxySource<'a> {
-        let place = self.environment_name(environment);
+        let environment_name = self.environment_name(environment);
         let Self {
             name,
             revision,
@@ -60,7 +60,7 @@ impl BundleSource {
             files,
             shared_flows,
             environment,
-            environment_name: place,
+            environment_name: environment_name,
         }
     }
 

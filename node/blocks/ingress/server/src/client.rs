@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use callboard_base::descriptors::TO_TARGETS;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_http::client::egress::is_metadata;
+use callboard_http::client::egress::is_cloud_metadata;
 use callboard_http::client::http1::{Http1Pool, PoolLimits};
 use callboard_http::client::net::{ServerAddress, TlsTarget};
 use callboard_http::client::tls;
@@ -26,10 +26,10 @@ use super::environment::LoadedEnvironment;
 /// would be lost.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const LIMITS: PoolLimits = PoolLimits {
-    connections: 2_048,
-    idle: 128,
+    max_connections: 2_048,
+    max_idle: 128,
     idle_timeout: IDLE_TIMEOUT,
-    head: 64 << 10,
+    max_head_bytes: 64 << 10,
 };
 /// The maximum number of calls that wait for a connection to one server. Each waits no longer than
 /// its connect timeout.
@@ -135,7 +135,9 @@ impl OutboundClient {
             None => (*is_tls, host.clone(), *port, call.is_trusted),
         };
         let pinned = match is_trusted {
-            true if host.parse().is_ok_and(is_metadata) => return Err(forbidden_address(&host)),
+            true if host.parse().is_ok_and(is_cloud_metadata) => {
+                return Err(forbidden_address(&host));
+            }
             true => None,
             false => Some(resolve_permitted_address(&host, port, environment, timeout).await?),
         };
@@ -240,10 +242,10 @@ async fn resolve_permitted_address(
     let rules = &environment.settings.allowed_private_hosts;
     let choices = &environment.settings.choices;
     let is_permitted = |address: &IpAddr| {
-        let is_public = choices.allows_private_hosts
+        let is_public_or_allowed = choices.allows_private_hosts
             || !egress::is_private(*address)
             || egress::is_allowed(rules, host, port, *address);
-        is_public && !is_metadata(*address)
+        is_public_or_allowed && !is_cloud_metadata(*address)
     };
 
     // One forbidden address is enough to refuse the host: the next look-up may return only this
@@ -296,7 +298,7 @@ mod tests {
     use std::task::Poll;
 
     use callboard_http::body::Body;
-    use callboard_http::client::http1::{OPEN, SendError};
+    use callboard_http::client::http1::{ALWAYS_OPEN, SendError};
     use http::Request;
     use tokio::net::TcpListener;
 
@@ -319,11 +321,11 @@ mod tests {
             is_external: false,
         };
         let one = PoolLimits {
-            connections: 1,
+            max_connections: 1,
             ..LIMITS
         };
         let pool = Http1Pool::with_queue(address, one, 1, Duration::from_millis(50));
-        let send = || Box::pin(pool.send(Request::new(Body::empty()), OPEN));
+        let send = || Box::pin(pool.send(Request::new(Body::empty()), ALWAYS_OPEN));
         let (mut running, mut waiting) = (send(), send());
         assert!(
             futures_util::poll!(&mut running).is_pending()
@@ -358,7 +360,7 @@ mod tests {
         };
         let client = OutboundClient::start(&Tasks::new());
         let pool = client.get_or_create_pool(key, &Arc::default()).unwrap();
-        let sending = pool.send(Request::new(Body::empty()), OPEN);
+        let sending = pool.send(Request::new(Body::empty()), ALWAYS_OPEN);
         tokio::select! {
             ended = sending => panic!("the call has ended before it was answered: {}", ended.is_ok()),
             connected = tokio::time::timeout(TIMEOUT, listener.accept()) => drop(connected.expect("in time").unwrap()),

@@ -93,7 +93,7 @@ pub fn is_allowed_in_cluster(rules: &[String], destination: &CallDestination) ->
 
 #[cfg(test)]
 mod tests {
-    use callboard_http::client::egress::is_metadata;
+    use callboard_http::client::egress::is_cloud_metadata;
 
     use super::*;
 
@@ -134,7 +134,7 @@ mod tests {
             "fd00:ec2::23",
             "::ffff:169.254.169.254",
         ] {
-            assert!(is_metadata(address.parse().unwrap()), "{address}");
+            assert!(is_cloud_metadata(address.parse().unwrap()), "{address}");
         }
     }
 

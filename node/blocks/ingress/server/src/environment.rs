@@ -12,7 +12,7 @@ use callboard_ingress_core::route_settings::ShortOrFull;
 use callboard_ingress_core::routing::compile_route;
 use callboard_ingress_core::secret::{EnvironmentValue, SecretSource};
 use callboard_os::own_files::{PROC_DIR, REFUSAL_REASON};
-use callboard_resources::may_be_read;
+use callboard_resources::may_read_variable;
 
 use super::error::SourceProblem;
 
@@ -189,7 +189,7 @@ fn read_pem(value: &mut EnvironmentValue, directory: Option<&Path>) -> Result<()
 /// Refuses a secret source that no node would read. It accesses neither the file nor the variable.
 pub(crate) fn check_source(source: &SecretSource) -> Result<(), &'static str> {
     match source {
-        SecretSource::Env(name) if !may_be_read(name) => Err(REFUSAL_REASON),
+        SecretSource::Env(name) if !may_read_variable(name) => Err(REFUSAL_REASON),
         SecretSource::File(path) if Path::new(path).starts_with(PROC_DIR) => Err(REFUSAL_REASON),
         SecretSource::File(path) if !Path::new(path).is_absolute() => {
             Err("its path must begin with /")

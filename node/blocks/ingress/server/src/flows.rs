@@ -41,21 +41,23 @@ impl RequestOutside {
             .then(|| accepts_gzip(&request.message.headers) && !is_head);
 
         let started = clock::monotonic();
-        let flow = self.compute().drive(&self.user, REQUEST_STEPS, |budget| {
-            let RoutedEndpoint { proxy, endpoint } = routed.clone();
-            let outside = self.clone();
-            Box::pin(async move {
-                run(
-                    &proxy,
-                    endpoint,
-                    request,
-                    Arc::new(NodeClock),
-                    budget,
-                    &*outside,
-                )
-                .await
-            })
-        });
+        let flow = self
+            .compute()
+            .drive(&self.compute_share, REQUEST_STEPS, |budget| {
+                let RoutedEndpoint { proxy, endpoint } = routed.clone();
+                let outside = self.clone();
+                Box::pin(async move {
+                    run(
+                        &proxy,
+                        endpoint,
+                        request,
+                        Arc::new(NodeClock),
+                        budget,
+                        &*outside,
+                    )
+                    .await
+                })
+            });
         let finished = flow.await;
 
         let trace = request_line.map(|request| RequestTrace {
@@ -79,7 +81,7 @@ impl RequestOutside {
                 response = gzip::compress(
                     response,
                     self.ingress.context.tasks.clone(),
-                    self.user.clone(),
+                    self.compute_share.clone(),
                 );
             }
 
@@ -91,12 +93,12 @@ impl RequestOutside {
 
         let response = self.build_response(finished.response.clone(), is_head);
         let (sent_tx, sent_rx) = oneshot::channel();
-        self.run_after(finished, trace, sent_rx);
+        self.spawn_post_client_flow(finished, trace, sent_rx);
         response.map(|body| WatchedBody::holding(body, sent_tx))
     }
 
     /// Runs the steps that follow a response when it has been sent. A trace has them, too.
-    fn run_after(
+    fn spawn_post_client_flow(
         self: Arc<Self>,
         finished: FinishedFlow,
         trace: Option<RequestTrace>,
@@ -113,11 +115,13 @@ impl RequestOutside {
             let trace = match ingress.post_client_flows.begin(finished.proxy_name()) {
                 Some(_running) => {
                     let outside = self.clone();
-                    let flow = self.compute().drive(&self.user, REQUEST_STEPS, |budget| {
-                        Box::pin(
-                            async move { finished.run_post_client_flow(budget, &*outside).await },
-                        )
-                    });
+                    let flow = self
+                        .compute()
+                        .drive(&self.compute_share, REQUEST_STEPS, |budget| {
+                            Box::pin(async move {
+                                finished.run_post_client_flow(budget, &*outside).await
+                            })
+                        });
                     let steps = flow.await.steps;
                     trace.map(|trace| RequestTrace { steps, ..trace })
                 }

@@ -195,13 +195,18 @@ impl LiveDeployments {
         let snapshot = desired.clone();
         let compiling = spawn_blocking(move || {
             if is_complete {
-                let file = snapshot
+                let environment_digest = snapshot
                     .cluster_environment
                     .as_ref()
-                    .map_or("", |file| file.summary.digest.as_str());
+                    .map_or("", |environment_digest| {
+                        environment_digest.summary.digest.as_str()
+                    });
                 deployments.store.remove_unused_files(
                     &snapshot.bundles,
-                    &[file, snapshot.organization.summary.digest.as_str()],
+                    &[
+                        environment_digest,
+                        snapshot.organization.summary.digest.as_str(),
+                    ],
                 );
             }
             compile_all(&snapshot, &deployments.served(), &deployments.config)

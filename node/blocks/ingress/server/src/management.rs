@@ -220,7 +220,7 @@ impl ManagementApi<'_> {
                     .map(|revisions| json!({ "name": name, "revision": revisions, "metaData": {} }))
             }
             ("DELETE", [name]) => self
-                .store(
+                .write_registry(
                     Verb::Delete,
                     &["bundles", kind_text, name],
                     &[],
@@ -236,7 +236,7 @@ impl ManagementApi<'_> {
             ("POST", [name, "deployments"]) => self.change_deployment(call, kind, name).await,
             ("DELETE", [name, "revisions", revision]) => {
                 let path = ["bundles", kind_text, name, revision];
-                self.store(Verb::Delete, &path, &[], Bytes::new())
+                self.write_registry(Verb::Delete, &path, &[], Bytes::new())
                     .await
                     .map(|_| json!({ "name": name, "revision": revision }))
             }
@@ -288,7 +288,7 @@ impl ManagementApi<'_> {
     }
 
     /// Changes the registry, and waits until this node has the change.
-    async fn store(
+    async fn write_registry(
         &self,
         verb: Verb,
         path: &[&str],

@@ -21,7 +21,7 @@ use callboard_base::compute::ComputePool;
 use callboard_base::held::{HeldMemory, HeldResponse};
 use callboard_base::tasks::TaskKind;
 use callboard_http::body::Body;
-use callboard_http::client::http1::{OPEN, SendError};
+use callboard_http::client::http1::{ALWAYS_OPEN, SendError};
 use callboard_http::client::net::DialError;
 use callboard_http::client::tls;
 use callboard_http::error::ApiError;
@@ -72,7 +72,7 @@ pub struct RequestOutside {
     pub client: ClientFacts,
     /// The share of the compute pool that this request uses: `proxy/`, followed by the name of the
     /// proxy that the client called.
-    pub user: String,
+    pub compute_share: String,
     /// How many proxies have called each other for this request.
     pub depth: u8,
     pub hops: u32,
@@ -172,7 +172,7 @@ impl Outside for RequestOutside {
         tokio::time::sleep(time).await;
     }
 
-    async fn count(&self, request: QuotaRequest) -> QuotaResponse {
+    async fn count_quota(&self, request: QuotaRequest) -> QuotaResponse {
         self.ingress.context.quotas.count(request).await
     }
 
@@ -180,7 +180,7 @@ impl Outside for RequestOutside {
         self.ingress.caches.memory.cached(&key.cache_id())
     }
 
-    fn cache(&self, key: ScopedKey, value: FlowValue, time_to_live: Duration) {
+    fn put_in_cache(&self, key: ScopedKey, value: FlowValue, time_to_live: Duration) {
         self.ingress
             .caches
             .memory
@@ -202,13 +202,13 @@ impl Outside for RequestOutside {
         entry: MapEntry,
         value: Option<String>,
     ) -> Result<(), KeyValueMapError> {
-        let is_changed = value.is_some() || self.initial_map_value(&entry) != Ok(None);
+        let must_be_stored = value.is_some() || self.initial_map_value(&entry) != Ok(None);
         self.ingress
             .maps
             .write(
                 &self.served.environment.settings.name,
                 entry.key,
-                is_changed.then_some(value),
+                must_be_stored.then_some(value),
             )
             .await
     }
@@ -218,11 +218,11 @@ impl TokenStore for RequestOutside {
     async fn read_token(
         &self,
         key: &str,
-        age: TokenFreshness,
+        freshness: TokenFreshness,
     ) -> Result<Option<StoredToken>, TokenStoreUnavailable> {
         self.ingress
             .oauth_tokens
-            .read(&self.served.environment.settings.name, key, age)
+            .read(&self.served.environment.settings.name, key, freshness)
             .await
     }
 
@@ -239,14 +239,14 @@ impl RequestOutside {
         ingress: Arc<Ingress>,
         served: Arc<ServedProxies>,
         client: ClientFacts,
-        user: String,
+        compute_share: String,
         hops: u32,
     ) -> Self {
         Self {
             ingress,
             served,
             client,
-            user,
+            compute_share,
             depth: 0,
             hops,
             trace: TraceHeaders::default(),
@@ -325,7 +325,7 @@ impl RequestOutside {
                 server.pool.ensure_connected().await.map_err(map_send_error)
             }
             CallDestination::App(name) | CallDestination::Service(name) => {
-                match self.ingress.context.invoker.reach(name).await {
+                match self.ingress.context.invoker.check_reachable(name).await {
                     // The service refuses this caller. This is a response, as in `call_cluster`.
                     Err(error) if error.status == StatusCode::FORBIDDEN => Ok(()),
                     result => {
@@ -358,9 +358,10 @@ impl RequestOutside {
                 // With this id, a client could enter a turn of the actor that still runs.
                 request.headers_mut().remove(REENTRANCY_ID);
                 if !call.opens_callback {
-                    request
-                        .headers_mut()
-                        .insert(internal_headers::CLOSED, HeaderValue::from_static("1"));
+                    request.headers_mut().insert(
+                        internal_headers::EVENT_METHODS_DENIED,
+                        HeaderValue::from_static("1"),
+                    );
                 }
 
                 Ok(actors(kind, id, request).await)
@@ -405,7 +406,7 @@ impl RequestOutside {
             return Ok(self.join_websocket(websocket, opened.map_err(map_send_error)?));
         }
 
-        let sent = server.pool.send(request, OPEN).await;
+        let sent = server.pool.send(request, ALWAYS_OPEN).await;
         span.set_outcome(&sent);
         let (head, exchange) = sent.map_err(map_send_error)?.into_parts();
         Ok(Response::from_parts(
@@ -455,14 +456,14 @@ impl RequestOutside {
         let mut request = self.build_request(&mut call.message)?;
         // An app that no node serves may have these paths, too. The node of an app knows its other
         // callbacks.
-        let is_notice = callback_paths::is_notification(
+        let is_notification = callback_paths::is_notification(
             request.method(),
             request.uri(),
             request.headers(),
             request.body().known_length(),
         );
         if callback_paths::is_reserved(&call.message.path, |_| true)
-            || (is_notice && !call.opens_callback)
+            || (is_notification && !call.opens_callback)
         {
             return Ok(closed_path_response());
         }
@@ -666,7 +667,7 @@ impl RequestOutside {
             ingress,
             served,
             client,
-            user,
+            compute_share,
             depth,
             hops,
             trace,
@@ -676,7 +677,7 @@ impl RequestOutside {
             ingress.clone(),
             served.clone(),
             client.clone(),
-            user.clone(),
+            compute_share.clone(),
             *hops,
         );
 
@@ -779,7 +780,7 @@ pub fn fault_response(fault: &FlowFault) -> Response<Body> {
         headers,
         content,
         ..
-    } = fault.message();
+    } = fault.to_response();
 
     let mut response = Response::new(match content {
         MessageContent::Whole(bytes) => Body::full(bytes),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_http::body::Body;
-use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
+use callboard_http::client::http1::{ALWAYS_OPEN, Http1Pool, PoolLimits};
 use callboard_http::client::net::{ServerAddress, TlsTarget};
 use callboard_http::client::tls;
 use callboard_ingress_core::target::{HealthMonitor, LoadBalancer, ProbeRequest};
@@ -17,10 +17,10 @@ use super::{ServedProxies, client};
 
 /// Pool limits that give each probe its own connection.
 const LIMITS: PoolLimits = PoolLimits {
-    connections: 1,
-    idle: 0,
+    max_connections: 1,
+    max_idle: 0,
     idle_timeout: Duration::ZERO,
-    head: 64 << 10,
+    max_head_bytes: 64 << 10,
 };
 
 /// Probes the servers of these proxies until the next deployment replaces them.
@@ -121,7 +121,7 @@ async fn probe(
     };
 
     match Http1Pool::new(address, LIMITS)
-        .send(http_request, OPEN)
+        .send(http_request, ALWAYS_OPEN)
         .await
     {
         Ok(response) => {

@@ -74,7 +74,7 @@ impl RequestHandler for IngressServer {
         Box::pin(self.serve_request(request))
     }
 
-    fn connected(&self, client: SocketAddr) -> Self {
+    fn for_client(&self, client: SocketAddr) -> Self {
         Self {
             client: (client.ip().to_canonical(), client.port()).into(),
             ..self.clone()
@@ -164,12 +164,12 @@ impl IngressServer {
         };
 
         let client = self.client_facts(&host, network);
-        let user = ["proxy/", &routed.proxy.name].concat();
+        let compute_share = ["proxy/", &routed.proxy.name].concat();
         let mut outside = RequestOutside::new(
             self.ingress.clone(),
             served.clone(),
             client.clone(),
-            user,
+            compute_share,
             hops,
         );
         if tunnel::is_requested(&request) {

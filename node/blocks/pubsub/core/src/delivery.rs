@@ -68,7 +68,7 @@ impl DropReason {
     /// Whether the event is parked unless it becomes a dead letter. A missing handler is mostly a
     /// mistake, not a decision about the event. Rules may be meant as a filter: parking what they
     /// leave out would fill the topic.
-    pub fn is_parked(self) -> bool {
+    pub fn should_park(self) -> bool {
         match self {
             Self::NotFound | Self::NoHandler => true,
             Self::Requested | Self::NoRoute | Self::Expired => false,
@@ -183,7 +183,7 @@ impl AppVerdict {
 
     /// The labels `process_status` and `status` of Dapr's metrics. `None`: the attempt does not
     /// count.
-    pub fn labels(&self) -> Option<(&'static str, &'static str)> {
+    pub fn metric_labels(&self) -> Option<(&'static str, &'static str)> {
         match self {
             Self::Success => Some(("success", "success")),
             Self::Failure(..) | Self::Unusable(_) | Self::Interrupted => Some(("retry", "retry")),
@@ -223,7 +223,7 @@ pub fn batch_body(head: &Value, entries: &[BatchEntry<'_>], content_type: &str) 
 }
 
 /// The content type of the entries of a batch.
-pub fn entry_type(subscription: &TopicSubscription) -> &'static str {
+pub fn entry_content_type(subscription: &TopicSubscription) -> &'static str {
     if subscription.is_raw {
         BINARY
     } else {
@@ -298,7 +298,7 @@ mod tests {
             (500, r#"{"status":"SUCCESS"}"#, retry),
         ] {
             assert_eq!(
-                AppVerdict::from_http(status, body.as_bytes()).labels(),
+                AppVerdict::from_http(status, body.as_bytes()).metric_labels(),
                 labels,
                 "{status} {body}"
             );
@@ -322,7 +322,7 @@ mod tests {
                 AppVerdict::from_http_batch(status, body.as_bytes(), &["a", "b", "c", "d"]);
             verdicts
                 .iter()
-                .filter_map(AppVerdict::labels)
+                .filter_map(AppVerdict::metric_labels)
                 .map(|(status, _)| status)
                 .collect()
         };

@@ -44,7 +44,7 @@ pub async fn list(api: &PubsubApi, request: ListTopics) -> Result<TopicList, Api
 /// A parameter is invalid, the topic does not exist, or an owner does not respond.
 pub async fn events(api: &PubsubApi, request: ListEvents) -> Result<EventPage, ApiError> {
     if request.delayed {
-        return delayed(api, request).await;
+        return delayed_events(api, request).await;
     }
 
     let after = request
@@ -66,7 +66,7 @@ pub async fn events(api: &PubsubApi, request: ListEvents) -> Result<EventPage, A
         .map_err(read_failed)
 }
 
-async fn delayed(api: &PubsubApi, request: ListEvents) -> Result<EventPage, ApiError> {
+async fn delayed_events(api: &PubsubApi, request: ListEvents) -> Result<EventPage, ApiError> {
     let invalid = || ApiError::bad_request("after names a delayed event as its list does");
     let after = request
         .after
@@ -172,7 +172,7 @@ pub async fn redeliver(api: &PubsubApi, request: RedeliverParked) -> Result<Topi
     )
     .await?;
 
-    let changed = change(
+    let changed = apply_edit(
         api,
         &topic,
         TopicEdit::Redeliver {
@@ -208,7 +208,7 @@ pub async fn send_back(api: &PubsubApi, request: SendBackLetters) -> Result<Topi
     )
     .await?;
 
-    let changed = change(
+    let changed = apply_edit(
         api,
         &topic,
         TopicEdit::SendBack {
@@ -296,7 +296,7 @@ pub async fn discard(api: &PubsubApi, request: DiscardParked) -> Result<TopicCha
     )
     .await?;
 
-    let changed = change(
+    let changed = apply_edit(
         api,
         &topic,
         TopicEdit::Discard {
@@ -326,7 +326,7 @@ pub async fn purge(api: &PubsubApi, request: PurgeTopic) -> Result<TopicChange, 
         None,
     )
     .await?;
-    change(api, &topic, TopicEdit::Purge).await
+    apply_edit(api, &topic, TopicEdit::Purge).await
 }
 
 /// Removes a consumer group from a topic.
@@ -344,7 +344,7 @@ pub async fn remove_group(api: &PubsubApi, request: RemoveConsumerGroup) -> Resu
     )
     .await?;
 
-    change(
+    apply_edit(
         api,
         &topic,
         TopicEdit::RemoveGroup {
@@ -398,7 +398,7 @@ async fn resolve_topic(
     Ok(TopicKey::new(namespace, line.pubsub.as_str(), name))
 }
 
-async fn change(
+async fn apply_edit(
     api: &PubsubApi,
     topic: &TopicKey,
     edit: TopicEdit,

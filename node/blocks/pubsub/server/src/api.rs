@@ -20,7 +20,7 @@ mod topic_metrics;
 mod topic_streams;
 
 use ::http::Request;
-use callboard_handler::{DaprApi, Handling, UnaryCall, wrong_call_type};
+use callboard_handler::{DaprApi, HandlerFuture, UnaryCall, wrong_call_type};
 use callboard_http::body::Body;
 use callboard_telemetry::metrics::Metrics;
 
@@ -31,15 +31,15 @@ impl DaprApi for PubsubApi {
     type Route = PublishRoute;
     type Method = PubsubRpc;
 
-    fn serve_http(&self, route: PublishRoute, request: Request<Body>) -> Handling<'_> {
+    fn serve_http(&self, route: PublishRoute, request: Request<Body>) -> HandlerFuture<'_> {
         Box::pin(http::handle(self, route, request))
     }
 
-    fn serve_grpc<'a>(&'a self, method: PubsubRpc, call: UnaryCall<'a>) -> Handling<'a> {
+    fn serve_grpc<'a>(&'a self, method: PubsubRpc, call: UnaryCall<'a>) -> HandlerFuture<'a> {
         Box::pin(grpc::dispatch(self, method, call))
     }
 
-    fn serve_stream(&self, method: PubsubRpc, messages: Body) -> Handling<'_> {
+    fn serve_stream(&self, method: PubsubRpc, messages: Body) -> HandlerFuture<'_> {
         match method {
             PubsubRpc::SubscribeTopicEvents => Box::pin(topic_streams::subscribe(self, messages)),
             PubsubRpc::PublishEvent | PubsubRpc::BulkPublishEvent => wrong_call_type(),

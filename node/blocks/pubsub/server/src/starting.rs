@@ -31,7 +31,7 @@ pub struct Pubsub {
 
 impl Pubsub {
     /// Updates the problems of the consumer groups in the partitions that this node owns.
-    pub fn list_problems(&self, problems: &NodeProblems) {
+    pub fn update_problems(&self, problems: &NodeProblems) {
         group_problems::update(&self.broker, &self.trends, problems);
     }
 }
@@ -74,13 +74,13 @@ impl<'a> StartingPubsub<'a> {
         subscriber_sync::serve_peers(self.broker.serve_peers(handlers), &self.offers)
     }
 
-    /// Starts the subscriptions of `app`, and announces those whose groups `names` grants.
+    /// Starts the subscriptions of `app`, and announces those whose groups `group_owners` grants.
     pub fn start(
         self,
         gossip: &GossipHandle,
         queries: &NodeQueryClient,
         app: AppChannel,
-        names: Box<dyn GroupOwners>,
+        group_owners: Box<dyn GroupOwners>,
     ) -> Pubsub {
         let BlockContext { config, tasks, .. } = self.context;
         let aliases = AliasResolver::start(
@@ -95,7 +95,7 @@ impl<'a> StartingPubsub<'a> {
             app_id: config.app_id.clone(),
             resources: self.resources.clone(),
             aliases: aliases.clone(),
-            names,
+            names: group_owners,
             broker: self.broker.clone(),
             problems: tasks.problems().clone(),
         };

@@ -241,8 +241,8 @@ impl Subscriber {
     /// events that are published before it would be lost.
     async fn wait_for_list(&self) {
         let has_queried_app = *self.0.has_queried_app.borrow();
-        let is_awaited = !has_queried_app && self.0.parts.app.watch().borrow().healthy;
-        if is_awaited {
+        let should_wait = !has_queried_app && self.0.parts.app.watch().borrow().healthy;
+        if should_wait {
             let now = clock::monotonic();
             let deadline = *self
                 .0
@@ -295,7 +295,7 @@ impl Subscriber {
     ) -> Result<(), Error> {
         self.wait_for_list().await;
 
-        let shard = self.0.parts.topic(component, topic).shard(0);
+        let shard = self.0.parts.topic_key(component, topic).shard(0);
         for (served, queue) in self.queues_for(component, topic) {
             for event in &events {
                 let (shard, event) = (shard.clone(), event.clone());
@@ -303,7 +303,7 @@ impl Subscriber {
                     shard,
                     position: rand::random(),
                     revision: 0,
-                    marks: None,
+                    marks_name: None,
                     attempt: 1,
                     is_isolated: false,
                     event,
@@ -340,7 +340,7 @@ impl Subscriber {
             let view = views.borrow();
             view.port_open && !view.healthy
         };
-        let wants = |served: &&ServedSubscription| {
+        let wants_event = |served: &&ServedSubscription| {
             let subscription = &served.handler.subscription;
             subscription.pubsub == component.name
                 && covers(&subscription.topic, topic)
@@ -351,7 +351,7 @@ impl Subscriber {
         table
             .served
             .iter()
-            .filter(wants)
+            .filter(wants_event)
             .filter_map(|served| Some((served.clone(), served.queue.clone()?)))
             .collect()
     }
@@ -502,7 +502,7 @@ impl Subscriber {
             .collect();
 
         let mut previous = std::mem::take(&mut table.served);
-        let logged = std::mem::take(&mut table.forbidden);
+        let already_logged = std::mem::take(&mut table.forbidden);
         let mut is_resolved = true;
         for (subscription, stream) in all {
             let has_target = stream.is_some()
@@ -528,7 +528,7 @@ impl Subscriber {
             };
 
             if !component.may_subscribe(&subscription.topic) {
-                table.forbid(subscription, &logged, &mut refused);
+                table.forbid(subscription, &already_logged, &mut refused);
                 continue;
             }
 
@@ -578,11 +578,11 @@ impl Subscriber {
         let handler = Arc::new(handler);
         let (pubsub, topic) = (&handler.subscription.pubsub, &handler.subscription.topic);
         tracing::info!("app is subscribed to topic {topic} through pubsub {pubsub}");
-        if let Some(dead) = &handler.subscription.dead_letter_topic
-            && (dead == topic || !handler.component.may_publish(dead))
+        if let Some(dead_letter_topic) = &handler.subscription.dead_letter_topic
+            && (dead_letter_topic == topic || !handler.component.may_publish(dead_letter_topic))
         {
             tracing::error!(
-                "the deadLetterTopic {dead} of topic {topic} is not used: it is that topic, or \
+                "the deadLetterTopic {dead_letter_topic} of topic {topic} is not used: it is that topic, or \
                  the scopes forbid it"
             );
         }
@@ -605,11 +605,11 @@ impl Subscriber {
 
     async fn run_local(self, handler: Arc<TopicHandler>, mut waiting: local::QueuedEvents) {
         let run = async {
-            while let Some(letters) = waiting.deliver_next(&handler).await {
+            while let Some(dead_letters) = waiting.deliver_next(&handler).await {
                 let topic = handler.subscription.dead_letter_topic.as_deref();
-                let count = letters.len();
+                let count = dead_letters.len();
                 if let Some(topic) = topic.filter(|_| count > 0)
-                    && let Err(error) = self.enqueue(&handler.component, topic, letters).await
+                    && let Err(error) = self.enqueue(&handler.component, topic, dead_letters).await
                 {
                     tracing::warn!(%error, "dead letters are lost");
                     handler.count_dropped(count);
@@ -716,7 +716,7 @@ impl Subscriber {
                     shard,
                     position: delivered.position,
                     revision: delivered.revision,
-                    marks: request.marks.clone(),
+                    marks_name: request.marks.clone(),
                     attempt: delivered.attempt,
                     is_isolated: request.is_isolated,
                     event: delivered.event,

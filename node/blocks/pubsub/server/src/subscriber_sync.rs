@@ -111,7 +111,7 @@ impl SubscriberSync {
             // A group with other settings registers again.
             registered.retain(|group, _| groups.get(group) == previous_groups.get(group));
             previous_groups.clone_from(&groups);
-            self.publish(&local_offers.healthy, &registered);
+            self.publish_offers(&local_offers.healthy, &registered);
 
             let failure = self.register_due(groups, &mut registered, started_at).await;
             if let Some(reason) = failure.as_ref().filter(|_| failure != last_failure) {
@@ -121,7 +121,7 @@ impl SubscriberSync {
             }
             last_failure = failure;
 
-            self.publish(&local_offers.healthy, &registered);
+            self.publish_offers(&local_offers.healthy, &registered);
             self.subscriber.mark_announced(local_offers.version);
 
             let delay = if last_failure.is_some() || !is_claimed {
@@ -156,16 +156,16 @@ impl SubscriberSync {
         let mut failure = None;
         let mut refused = Vec::new();
         while !groups.is_empty() {
-            let next = match self
+            let batch = match self
                 .claims
                 .next_within_share(&mut groups, MAX_CONCURRENT_REGISTRATIONS, &mut refused)
                 .await
             {
-                Ok(next) => next,
+                Ok(batch) => batch,
                 Err(error) => return Some(error.to_string()),
             };
 
-            let writes: Vec<_> = next
+            let writes: Vec<_> = batch
                 .into_iter()
                 .map(|(group, settings)| self.register(group, settings))
                 .collect();
@@ -222,7 +222,7 @@ impl SubscriberSync {
     }
 
     /// Publishes the healthy offers whose groups are registered, and gossips their digest.
-    fn publish(
+    fn publish_offers(
         &self,
         healthy: &[SubscriberOffer],
         registered: &BTreeMap<RegisteredGroup, Instant>,
@@ -241,7 +241,7 @@ impl SubscriberSync {
 
     /// Keeps the broker's directory up to date with the offers of all nodes.
     async fn sync_directory(&self) {
-        let me = self.node;
+        let this_node = self.node;
         let mut view = self.gossip.view();
         let mut local_offers = self.published.subscribe();
         let mut remote_offers = DigestCache::default();
@@ -252,7 +252,7 @@ impl SubscriberSync {
                 .borrow_and_update()
                 .nodes()
                 .filter(|report| {
-                    report.node != me
+                    report.node != this_node
                         && report.presence == NodePresence::Up
                         && report.subscriptions != 0
                 })
@@ -266,7 +266,7 @@ impl SubscriberSync {
                 let mut all: Vec<_> = local_offers
                     .borrow_and_update()
                     .iter()
-                    .map(|offer| (me, offer.clone()))
+                    .map(|offer| (this_node, offer.clone()))
                     .collect();
                 for (node, offers) in remote_offers.iter() {
                     all.extend(offers.iter().map(|offer| (node, offer.clone())));

@@ -20,7 +20,7 @@ use crate::store::RowStore;
 pub(crate) const MAX_REVISION_BYTES: u64 = 15 << 20;
 const MAX_FILES: usize = 5_000;
 /// The maximum number of revisions of all proxies and shared flows together.
-const MAX_BUNDLES: usize = 100_000;
+const MAX_TOTAL_REVISIONS: usize = 100_000;
 /// The maximum number of revisions of one proxy or shared flow.
 const KEPT_REVISIONS: usize = 50;
 const MAX_NAME: usize = 255;
@@ -125,7 +125,7 @@ fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         &[bundle.0, bundle.1],
     ))?;
     let all = RowKey::<BundleRevision>::new(RegistryTable::BundleRevision, &[]);
-    if existing.is_empty() && draft.scan_with_keys(&all)?.len() >= MAX_BUNDLES {
+    if existing.is_empty() && draft.scan_with_keys(&all)?.len() >= MAX_TOTAL_REVISIONS {
         return Err(refuse(
             StatusCode::BAD_REQUEST,
             "there are too many bundles: delete some",
@@ -340,7 +340,7 @@ pub fn request(
 
 /// Returns the rows of `table` under a key prefix, each with the parts of its key. Unreadable rows
 /// are skipped.
-fn rows<T: serde::de::DeserializeOwned>(
+fn scan_table<T: serde::de::DeserializeOwned>(
     rows: &RowStore,
     table: RegistryTable,
     key_parts: &[&str],
@@ -359,7 +359,7 @@ fn rows<T: serde::de::DeserializeOwned>(
 
 /// Lists the deployments of an environment as `(kind, name, deployment)`.
 pub fn deployed(store: &RowStore, environment: &str) -> Vec<(String, String, BundleDeployment)> {
-    let entries = rows(store, RegistryTable::BundleDeployment, &[environment]);
+    let entries = scan_table(store, RegistryTable::BundleDeployment, &[environment]);
     entries
         .into_iter()
         .filter_map(|(key_parts, deployment)| {
@@ -374,7 +374,7 @@ pub fn deployed(store: &RowStore, environment: &str) -> Vec<(String, String, Bun
 
 /// Lists the environments that have a deployment.
 pub fn environments(store: &RowStore) -> Vec<String> {
-    let entries = rows::<BundleDeployment>(store, RegistryTable::BundleDeployment, &[]);
+    let entries = scan_table::<BundleDeployment>(store, RegistryTable::BundleDeployment, &[]);
     let mut names: Vec<String> = entries
         .into_iter()
         .filter_map(|(key_parts, _)| key_parts.first().cloned())
@@ -389,7 +389,7 @@ pub fn files(
     (kind, name): BundleName<'_>,
     revision: u32,
 ) -> Vec<(String, BundleFile)> {
-    let entries = rows(
+    let entries = scan_table(
         store,
         RegistryTable::BundleFile,
         &[kind, name, &revision.to_string()],
@@ -402,7 +402,7 @@ pub fn files(
 
 /// Lists the revisions of a bundle in ascending order.
 pub fn revisions(store: &RowStore, (kind, name): BundleName<'_>) -> Vec<(u32, BundleRevision)> {
-    let entries = rows(store, RegistryTable::BundleRevision, &[kind, name]);
+    let entries = scan_table(store, RegistryTable::BundleRevision, &[kind, name]);
     let numbered = entries
         .into_iter()
         .filter_map(|(key_parts, revision)| Some((key_parts.last()?.parse().ok()?, revision)));
@@ -413,7 +413,7 @@ pub fn revisions(store: &RowStore, (kind, name): BundleName<'_>) -> Vec<(u32, Bu
 
 /// Lists the names of all bundles of a kind.
 pub fn names(store: &RowStore, kind: &str) -> Vec<String> {
-    let entries = rows::<BundleRevision>(store, RegistryTable::BundleRevision, &[kind]);
+    let entries = scan_table::<BundleRevision>(store, RegistryTable::BundleRevision, &[kind]);
     let mut names: Vec<String> = entries
         .into_iter()
         .filter_map(|(key_parts, _)| key_parts.get(1).cloned())

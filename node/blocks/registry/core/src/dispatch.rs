@@ -275,7 +275,7 @@ pub fn admit<'a>(
     let access = engines::ports::restrict_to_engine(request, access, draft)?;
     let access = names::restrict_to_namespace(request, access)?;
 
-    if crate::restore::is_held(&call, draft) {
+    if crate::restore::blocks_call(&call, draft) {
         let response = refusal(
             request,
             ErrorCode::Unavailable,

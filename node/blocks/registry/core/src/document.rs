@@ -105,7 +105,7 @@ fn parse_yaml(text: &str, limits: &DocumentLimits) -> Result<Value, serde_saphyr
 
     let seed = ValueSeed {
         limits,
-        depth: MAX_DEPTH,
+        remaining_depth: MAX_DEPTH,
     };
     serde_saphyr::with_deserializer_from_str_with_options(text, options, |yaml| {
         seed.deserialize(yaml)
@@ -147,7 +147,7 @@ fn parse_json(text: &[u8], limits: &DocumentLimits) -> serde_json::Result<Value>
     let mut json = serde_json::Deserializer::from_slice(text);
     let value = ValueSeed {
         limits,
-        depth: MAX_DEPTH,
+        remaining_depth: MAX_DEPTH,
     }
     .deserialize(&mut json)?;
     json.end().map(|()| value)
@@ -161,9 +161,9 @@ fn error_tail(error: &impl fmt::Display) -> String {
 
 /// The allowances that remain for the rest of a document.
 struct DocumentLimits {
-    values: ReadBudget,
-    collections: ReadBudget,
-    texts: ReadBudget,
+    values: DocumentAllowance,
+    collections: DocumentAllowance,
+    texts: DocumentAllowance,
     /// The budget charged as the tree grows, or `None` if the tree was paid for in advance.
     budget: Option<WorkBudget>,
     /// Bytes of the tree that are not in `memory` yet.
@@ -173,7 +173,7 @@ struct DocumentLimits {
 
 impl DocumentLimits {
     fn new(values: usize, collections: usize, texts: usize) -> Self {
-        let allowance = |max, unit| ReadBudget {
+        let allowance = |max, unit| DocumentAllowance {
             max,
             remaining: Cell::new(max),
             unit,
@@ -208,13 +208,13 @@ impl DocumentLimits {
 }
 
 /// A counter that fails once its limit is used up.
-struct ReadBudget {
+struct DocumentAllowance {
     max: usize,
     remaining: Cell<usize>,
     unit: &'static str,
 }
 
-impl ReadBudget {
+impl DocumentAllowance {
     fn take<E: Error>(&self, amount: usize) -> Result<(), E> {
         let Self {
             max,
@@ -232,17 +232,20 @@ impl ReadBudget {
 #[derive(Clone, Copy)]
 struct ValueSeed<'a> {
     limits: &'a DocumentLimits,
-    depth: usize,
+    remaining_depth: usize,
 }
 
 impl ValueSeed<'_> {
     fn descend<E: Error>(self) -> Result<Self, E> {
         self.limits.collections.take(1)?;
         self.limits.grow(COLLECTION_BYTES)?;
-        let depth = self.depth.checked_sub(1);
-        let depth = depth
+        let remaining_depth = self.remaining_depth.checked_sub(1);
+        let remaining_depth = remaining_depth
             .ok_or_else(|| E::custom(format_args!("it is nested more than {MAX_DEPTH} times")))?;
-        Ok(Self { depth, ..self })
+        Ok(Self {
+            remaining_depth,
+            ..self
+        })
     }
 }
 

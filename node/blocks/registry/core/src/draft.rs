@@ -48,7 +48,7 @@ pub enum LargeRow {
 /// The rows as one handler sees them: the stored ones, and what it has written so far.
 pub struct Draft<'a> {
     stored: &'a RowStore,
-    large: LargeRows<'a>,
+    large_rows: LargeRows<'a>,
     seed: u64,
     generated_ids: u64,
     checks: BTreeMap<Bytes, RowCheck>,
@@ -105,10 +105,10 @@ impl Transaction {
 
 impl<'a> Draft<'a> {
     /// Creates an empty draft. `seed` must be random, but the same when a handler runs again.
-    pub fn new(stored: &'a RowStore, large: LargeRows<'a>, seed: u64) -> Self {
+    pub fn new(stored: &'a RowStore, large_rows: LargeRows<'a>, seed: u64) -> Self {
         Self {
             stored,
-            large,
+            large_rows,
             seed,
             generated_ids: 0,
             checks: BTreeMap::new(),
@@ -196,7 +196,7 @@ impl<'a> Draft<'a> {
         &mut self,
         key: &RowKey<T>,
     ) -> Result<Option<T>, Failure> {
-        let row = (self.large)(key.bytes())
+        let row = (self.large_rows)(key.bytes())
             .ok_or_else(|| Failure::NeedsRows(vec![key.bytes().clone()]))?;
         let (revision, value) = match row {
             LargeRow::Found { revision, value } => (Some(revision), Some(value)),

@@ -7,7 +7,7 @@
 use std::marker::PhantomData;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use callboard_machine::registry::LARGE_ROWS;
+use callboard_machine::registry::LARGE_ROWS_FIRST_BYTE;
 pub use callboard_machine::registry::is_large;
 
 /// A table of the registry. Its number is the first byte of its keys.
@@ -86,7 +86,7 @@ pub enum RegistryTable {
     /// The text of each contract. Key: digest.
     ///
     /// The rows of this and all later tables are large: only replicas of the registry hold them.
-    Contract = LARGE_ROWS,
+    Contract = LARGE_ROWS_FIRST_BYTE,
     /// Configuration values at each revision. Key: domain, project, configuration id, revision.
     ConfigurationHistory = 129,
     /// The methods derived from each contract. Key: digest.

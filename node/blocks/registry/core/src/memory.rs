@@ -27,7 +27,7 @@ use crate::v4::leases::LeaseTable;
 #[derive(Clone, Default)]
 pub struct MemoryRegistry {
     /// The budget of a handler, or `None` for a node's default.
-    pub steps: Option<u64>,
+    pub budget_steps: Option<u64>,
     /// The settings, which a test may change between requests.
     pub settings: RegistrySettings,
     /// The rows that every node would have in memory.
@@ -41,7 +41,7 @@ pub struct MemoryRegistry {
     /// The log of polls for configuration values.
     pub polls: PollLog,
     now: Duration,
-    index: u64,
+    log_index: u64,
 }
 
 impl MemoryRegistry {
@@ -96,7 +96,7 @@ impl MemoryRegistry {
             })
         };
         let budget = self
-            .steps
+            .budget_steps
             .map_or_else(WorkBudget::default, |steps| WorkBudget::new(steps, None));
 
         let mut draft = Draft::new(&self.store, &large, request.seed).with_budget(budget);
@@ -125,20 +125,20 @@ impl MemoryRegistry {
             return Vec::new();
         }
 
-        self.index += 1;
+        self.log_index += 1;
         let command = RegistryCommand {
-            id: self.index.into(),
+            id: self.log_index.into(),
             checks: transaction.checks,
             writes: transaction.writes,
             response: Bytes::new(),
         };
-        let Ok((response, _changed)) = registry::apply(&mut self.rows, self.index, &command);
+        let Ok((response, _changed)) = registry::apply(&mut self.rows, self.log_index, &command);
         assert!(
             matches!(response, RegistryResponse::Done { .. }),
             "with one writer, no row changes between a draft and its commit"
         );
 
-        let changes = self.store.apply(self.index, &command.writes);
+        let changes = self.store.apply(self.log_index, &command.writes);
         changes
             .iter()
             .for_each(|change| self.leases.apply_change(change, self.now));

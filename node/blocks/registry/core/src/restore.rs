@@ -106,7 +106,7 @@ pub fn holds_all(rows: &RowStore) -> bool {
 
 /// Whether a restore blocks this call. Nodes still register, and instances still
 /// send heartbeats.
-pub(crate) fn is_held(call: &Call<'_>, draft: &Draft<'_>) -> bool {
+pub(crate) fn blocks_call(call: &Call<'_>, draft: &Draft<'_>) -> bool {
     if draft.revision(&hold_key()).is_none() {
         return false;
     }
@@ -277,9 +277,11 @@ fn put_row(
             .is_some()
     } else if is_in(RegistryTable::Instance) || is_in(RegistryTable::InstanceChange) {
         let service = draft.peek(&tenant.service(part(2)))?;
-        let has_nodes =
+        let is_registered_by_nodes =
             |service: &MicroService| service.is_provided_by_nodes() || is_center(&tenant, service);
-        service.is_some_and(|service| is_in(RegistryTable::InstanceChange) || !has_nodes(&service))
+        service.is_some_and(|service| {
+            is_in(RegistryTable::InstanceChange) || !is_registered_by_nodes(&service)
+        })
     } else {
         !is_in(RegistryTable::Restore)
     };

@@ -21,7 +21,7 @@ use prost::Message;
 use crate::context::RegistryContext;
 use crate::found::DependencyQueue;
 use crate::large::read_row;
-use crate::leader::{NotLeading, RegistryLeader, command};
+use crate::leader::{NotLeading, RegistryLeader, registry_command};
 use crate::polls::LongPolls;
 use crate::refusals::{failure_response, unavailable};
 use crate::rows::LocalRows;
@@ -49,7 +49,7 @@ pub struct RequestCommitter {
     dependencies: Arc<DependencyQueue>,
     polls: Arc<LongPolls>,
     /// A request takes this lock after a conflict, so that such requests run one at a time.
-    contended: tokio::sync::Mutex<()>,
+    contention_lock: tokio::sync::Mutex<()>,
     /// The maximum total size of the rows, in bytes.
     memory_limit: u64,
 }
@@ -64,7 +64,7 @@ impl RequestCommitter {
         dependencies: Arc<DependencyQueue>,
         polls: Arc<LongPolls>,
     ) -> Self {
-        let contended = tokio::sync::Mutex::default();
+        let contention_lock = tokio::sync::Mutex::default();
         let memory_limit = held::default_limit(memory_size());
         Self {
             context,
@@ -74,7 +74,7 @@ impl RequestCommitter {
             runner,
             dependencies,
             polls,
-            contended,
+            contention_lock,
             memory_limit,
         }
     }
@@ -143,7 +143,7 @@ impl RequestCommitter {
 
             let response = encode_response(&response).encode_to_vec().into();
             match replica
-                .propose(command(id, transaction, response))
+                .propose(registry_command(id, transaction, response))
                 .await
                 .map_err(not_leading)?
             {
@@ -153,7 +153,7 @@ impl RequestCommitter {
                 // Requests that change the same row can conflict again and again. So they run one
                 // at a time.
                 RegistryResponse::Conflict if contention_guard.is_none() => {
-                    contention_guard = Some(self.contended.lock().await)
+                    contention_guard = Some(self.contention_lock.lock().await)
                 }
                 RegistryResponse::Conflict => {}
             }
@@ -170,7 +170,7 @@ impl RequestCommitter {
     async fn draft(&self, replica: &RegistryReplica, request: &RegistryRequest) -> DraftedRequest {
         if hashes_passwords(request) {
             self.runner
-                .draft_with_hashing(request, |request| self.leader.add_locks(request))
+                .draft_with_hashing(request, |request| self.leader.add_login_locks(request))
                 .await
         } else {
             let replica = replica.clone();
@@ -213,7 +213,8 @@ impl RequestCommitter {
             login,
             mut transaction,
         } = drafted;
-        self.leader.record(login, &transaction.renewed, request.now);
+        self.leader
+            .record_login_and_renewals(login, &transaction.renewed, request.now);
         self.dependencies
             .enqueue(std::mem::take(&mut transaction.new_dependencies));
         match handled {

@@ -52,7 +52,7 @@ pub struct RegistryContext {
     /// How full the disks are. The leader refuses new rows if they are nearly full.
     pub disk: DiskMonitor,
     /// How many trusted proxies are in front of this node.
-    pub proxies: usize,
+    pub trusted_proxies: usize,
     /// Whether this node calls registered instances, for their contracts and their health.
     pub calls_instances: bool,
     /// Whether clients of this node read the configuration values of the domain `default` without
@@ -72,7 +72,7 @@ impl RegistryContext {
 
     /// Returns the domain to which this node's app and ingress are confined, or `None` if they use
     /// that of `--registry-scope`.
-    pub(crate) fn own_domain(&self) -> Option<&str> {
+    pub(crate) fn confined_domain(&self) -> Option<&str> {
         self.has_name_owners().then_some(&self.app.namespace)
     }
 
@@ -80,8 +80,8 @@ impl RegistryContext {
     /// through all of them.
     pub(crate) fn replica_node(&self, attempt: usize) -> Option<NodeId> {
         let state = self.meta.state();
-        let row = state.partitions.get(&PartitionId::REGISTRY);
-        let candidates: Vec<NodeId> = row
+        let placement = state.partitions.get(&PartitionId::REGISTRY);
+        let candidates: Vec<NodeId> = placement
             .into_iter()
             .flat_map(PartitionRecord::possible_replicas)
             .map(|placed| placed.node)

@@ -82,11 +82,11 @@ impl DiskCopy {
     ///
     /// A full rewrite needs space beside the old rows, so it is skipped if the disk is nearly full.
     pub async fn save(&mut self, rows: &Arc<LocalRows>, index: u64) -> Result<(), Error> {
-        let has_just_failed = |failed| clock::monotonic().saturating_since(failed) < RETRY_DELAY;
+        let is_recent = |failed_at| clock::monotonic().saturating_since(failed_at) < RETRY_DELAY;
         match self.changes.take() {
             Some(changes) if changes.is_empty() && index == self.index => {}
             Some(changes) => self.copy.write_changes(changes, index)?,
-            None if self.disk_space.is_short() || self.failed_at.is_some_and(has_just_failed) => {
+            None if self.disk_space.is_short() || self.failed_at.is_some_and(is_recent) => {
                 return Ok(());
             }
             None => self
@@ -104,11 +104,11 @@ impl DiskCopy {
     async fn save_all(&mut self, rows: Arc<LocalRows>, index: u64) -> Result<(), Error> {
         let old_copy = self.copy.clone();
         let saving = spawn_blocking(move || {
-            let first_from =
+            let first_row_from =
                 |key: &[u8]| rows.read().scan_from(b"", key).next().map(to_registry_row);
             old_copy.replace(
-                std::iter::successors(first_from(b""), |row| {
-                    first_from(&keyspace::after(&row.key))
+                std::iter::successors(first_row_from(b""), |row| {
+                    first_row_from(&keyspace::after(&row.key))
                 }),
                 index,
             )

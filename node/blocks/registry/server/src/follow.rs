@@ -41,7 +41,7 @@ const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The time without contact to its group after which a replica may be missing changes.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a replica without contact to its group waits for a change.
-const SHORT_WAIT: Duration = Duration::from_secs(1);
+const WAIT_WITHOUT_CONTACT: Duration = Duration::from_secs(1);
 /// The approximate size of an update. It is held in memory several times while it is applied.
 const UPDATE_BYTES: usize = 256 << 10;
 
@@ -73,7 +73,7 @@ impl RowFollower {
             .context
             .groups
             .registry_copy(self.context.recovery_generation);
-        let mut disk = copy
+        let mut disk_copy = copy
             .inspect_err(warn_unusable_copy)
             .ok()
             .map(|copy| DiskCopy::new(copy, self.context.disk.clone()));
@@ -81,8 +81,8 @@ impl RowFollower {
         let mut attempt = 0;
 
         if self.context.groups.registry().is_none()
-            && let Some(disk) = &mut disk
-            && let Err(error) = self.load(disk, &mut position).await
+            && let Some(disk_copy) = &mut disk_copy
+            && let Err(error) = self.load(disk_copy, &mut position).await
         {
             warn_unusable_copy(&error);
         }
@@ -107,10 +107,10 @@ impl RowFollower {
 
             match update {
                 Some(update) => {
-                    self.apply_update(&mut position, update, disk.as_mut())
+                    self.apply_update(&mut position, update, disk_copy.as_mut())
                         .await;
-                    if let Some(disk) = &mut disk {
-                        self.save(disk, &position).await;
+                    if let Some(disk_copy) = &mut disk_copy {
+                        self.save(disk_copy, &position).await;
                     }
                 }
                 None => {
@@ -122,8 +122,12 @@ impl RowFollower {
     }
 
     /// Loads the rows from this node's disk.
-    async fn load(&self, disk: &mut DiskCopy, position: &mut FollowPosition) -> Result<(), Error> {
-        while let Some(update) = disk.load(position.copy_from.as_deref(), UPDATE_BYTES)? {
+    async fn load(
+        &self,
+        disk_copy: &mut DiskCopy,
+        position: &mut FollowPosition,
+    ) -> Result<(), Error> {
+        while let Some(update) = disk_copy.load(position.copy_from.as_deref(), UPDATE_BYTES)? {
             self.apply_update(position, update, None).await;
             if position.copy_from.is_none() {
                 tracing::debug!(
@@ -136,12 +140,12 @@ impl RowFollower {
         Ok(())
     }
 
-    async fn save(&self, disk: &mut DiskCopy, position: &FollowPosition) {
+    async fn save(&self, disk_copy: &mut DiskCopy, position: &FollowPosition) {
         // A replica stores the rows itself.
         if self.context.groups.registry().is_some() {
-            disk.mark_stale();
+            disk_copy.mark_stale();
         } else if position.copy_from.is_none()
-            && let Err(error) = disk.save(&self.rows, position.index).await
+            && let Err(error) = disk_copy.save(&self.rows, position.index).await
         {
             warn_unusable_copy(&error);
         }
@@ -197,14 +201,14 @@ impl RowFollower {
         &self,
         position: &mut FollowPosition,
         update: RegistryUpdate,
-        mut disk: Option<&mut DiskCopy>,
+        mut disk_copy: Option<&mut DiskCopy>,
     ) {
-        if let (Some(disk), RegistryUpdate::Copy { .. }) = (&mut disk, &update) {
-            disk.mark_stale();
+        if let (Some(disk_copy), RegistryUpdate::Copy { .. }) = (&mut disk_copy, &update) {
+            disk_copy.mark_stale();
         }
         let mut observe = |rows: &RowStore, changes: Vec<RowChange>| {
-            if let Some(disk) = &mut disk {
-                disk.record(&changes);
+            if let Some(disk_copy) = &mut disk_copy {
+                disk_copy.record(&changes);
             }
             self.on_changes(rows, changes);
         };
@@ -260,7 +264,7 @@ impl RowFollower {
         }
 
         self.names.on_changes(&changes);
-        self.leader.follow_leases(&changes);
+        self.leader.update_leases(&changes);
         self.watchers.publish(&changes, rows);
         self.subscribers.publish(&changes, rows);
         self.polls.publish(changes);
@@ -293,7 +297,7 @@ pub async fn wait_for_update(
         let wait = if since_contact() < CONTACT_TIMEOUT {
             wait
         } else {
-            wait.min(SHORT_WAIT)
+            wait.min(WAIT_WITHOUT_CONTACT)
         };
         let mut applied = replica.watch_applied();
         // On timeout, or if the replica has ended, the update is empty.
@@ -302,7 +306,7 @@ pub async fn wait_for_update(
     }
 
     match replica.update(position.index, position.copy_from.as_deref(), UPDATE_BYTES) {
-        Ok(update) => is_current(&update, position, since_contact()).then_some(update),
+        Ok(update) => is_conclusive(&update, position, since_contact()).then_some(update),
         Err(error) => {
             tracing::error!(%error, "the rows of the registry cannot be read");
             None
@@ -326,7 +330,11 @@ fn can_serve(replica: &RegistryReplica, position: &FollowPosition) -> bool {
 /// Whether the update either has changes or reliably shows that there are none.
 ///
 /// `since_contact` is the time since the replica last heard from its group.
-fn is_current(update: &RegistryUpdate, position: &FollowPosition, since_contact: Duration) -> bool {
+fn is_conclusive(
+    update: &RegistryUpdate,
+    position: &FollowPosition,
+    since_contact: Duration,
+) -> bool {
     match update {
         RegistryUpdate::Entries { entries: _, upto } => {
             *upto > position.index || since_contact < CONTACT_TIMEOUT
@@ -363,7 +371,7 @@ mod tests {
         ] {
             let silence = Duration::from_secs(seconds);
             assert_eq!(
-                is_current(&update, &position, silence),
+                is_conclusive(&update, &position, silence),
                 expected,
                 "{update:?} after {seconds} s"
             );

@@ -79,7 +79,7 @@ impl DependencyWriter {
     ) {
         let mut batch = Vec::new();
         while self.receiver.recv_many(&mut batch, MAX_BATCH).await > 0 {
-            store(&batch, &send).await;
+            store_with_retries(&batch, &send).await;
             self.unstored
                 .send_modify(|unstored| *unstored -= batch.len());
             batch.clear();
@@ -87,7 +87,7 @@ impl DependencyWriter {
     }
 }
 
-async fn store<A: Future<Output = HandlerResponse>>(
+async fn store_with_retries<A: Future<Output = HandlerResponse>>(
     batch: &[NewDependency],
     send: &impl Fn(RegistryRequest) -> A,
 ) {

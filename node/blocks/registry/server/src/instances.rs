@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_base::descriptors::TO_SERVICES;
 use callboard_http::body::Body;
-use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
+use callboard_http::client::http1::{ALWAYS_OPEN, Http1Pool, PoolLimits};
 use callboard_http::client::net::{ServerAddress, TlsTarget};
 use callboard_http::client::tls;
 use callboard_registry_core::v4::probes::InstanceProbe;
@@ -20,10 +20,10 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an instance may take for its health check.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const LIMITS: PoolLimits = PoolLimits {
-    connections: 1,
-    idle: 1,
+    max_connections: 1,
+    max_idle: 1,
     idle_timeout: Duration::ZERO,
-    head: 64 << 10,
+    max_head_bytes: 64 << 10,
 };
 
 /// Whether the instance passes its health check.
@@ -55,7 +55,7 @@ pub async fn fetch(method: Method, url: &str, limit: u64) -> Option<(StatusCode,
         .insert(HOST, address.authority().parse().ok()?);
 
     let pool = Http1Pool::new(address, LIMITS).with_shared_limit(&TO_SERVICES);
-    let (head, exchange) = pool.send(request, OPEN).await.ok()?.into_parts();
+    let (head, exchange) = pool.send(request, ALWAYS_OPEN).await.ok()?.into_parts();
     Some((
         head.status,
         exchange.collect(limit).await.ok()?.unwrap_or_default(),

@@ -172,13 +172,13 @@ impl RegistryLeader {
     async fn probe_instances(&self) {
         loop {
             tokio::time::sleep(PROBE_INTERVAL).await;
-            let pulled = self
+            let instance_keys = self
                 .duties
                 .lock()
                 .as_ref()
                 .map(|duties| duties.leases.pulled())
                 .unwrap_or_default();
-            stream::iter(pulled)
+            stream::iter(instance_keys)
                 .for_each_concurrent(MAX_PROBES, |key| self.probe(key))
                 .await;
         }
@@ -188,7 +188,7 @@ impl RegistryLeader {
         let probe = InstanceProbe::for_row(&self.rows.read(), &key);
         let Some(probe) = probe else { return };
         match is_healthy(&probe).await {
-            true => self.record(None, &[key], 0),
+            true => self.record_login_and_renewals(None, &[key], 0),
             false => tracing::debug!(
                 ?probe,
                 "an instance in pull mode has failed its health check"
@@ -241,7 +241,7 @@ impl RegistryLeader {
         match transaction {
             Ok(transaction) if transaction.writes.is_empty() => false,
             Ok(transaction) => match replica
-                .propose(command(rand::random(), transaction, Bytes::new()))
+                .propose(registry_command(rand::random(), transaction, Bytes::new()))
                 .await
             {
                 Ok(RegistryResponse::Done { .. }) => true,
@@ -258,7 +258,7 @@ impl RegistryLeader {
     }
 
     /// Begins and ends leases with their instances.
-    pub fn follow_leases(&self, changes: &[RowChange]) {
+    pub fn update_leases(&self, changes: &[RowChange]) {
         if let Some(duties) = &mut *self.duties.lock() {
             let now = lease_time();
             changes
@@ -290,7 +290,12 @@ impl RegistryLeader {
 
     /// Records the login of a request, and renews the leases of its instances. `timestamp` is in
     /// seconds since the Unix epoch.
-    pub fn record(&self, login: Option<LoginResult>, renewed: &[Bytes], timestamp: i64) {
+    pub fn record_login_and_renewals(
+        &self,
+        login: Option<LoginResult>,
+        renewed: &[Bytes],
+        timestamp: i64,
+    ) {
         if let Some(duties) = &mut *self.duties.lock() {
             if let Some(login) = login {
                 duties.logins.record(login, timestamp);
@@ -303,7 +308,7 @@ impl RegistryLeader {
     }
 
     /// Attaches the current login locks to a request, if this node leads.
-    pub fn add_locks(&self, request: &mut RegistryRequest) {
+    pub fn add_login_locks(&self, request: &mut RegistryRequest) {
         if let Some(duties) = &*self.duties.lock() {
             duties.logins.add_locks(request);
         }
@@ -341,7 +346,11 @@ fn lease_time() -> Duration {
 }
 
 /// Builds the log entry of a transaction. `response` is stored for retries of the request.
-pub fn command(id: RequestId, transaction: Transaction, response: Bytes) -> RegistryCommand {
+pub fn registry_command(
+    id: RequestId,
+    transaction: Transaction,
+    response: Bytes,
+) -> RegistryCommand {
     let Transaction { checks, writes, .. } = transaction;
     RegistryCommand {
         id,

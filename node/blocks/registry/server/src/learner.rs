@@ -43,7 +43,7 @@ const MAX_CACHE_ENTRIES: usize = 1_024;
 const MAX_CACHE_BYTES: usize = 32 << 20;
 /// The path at which a node requests the methods of another node's app. The parts of the service's
 /// name follow it.
-const PATH: [&str; 2] = ["internal", "learned-contract"];
+const PEER_REQUEST_PATH: [&str; 2] = ["internal", "learned-contract"];
 
 /// Sends a request to the app of this node. Resolves to `None` if the app does not respond.
 pub type OwnAppCall =
@@ -76,7 +76,7 @@ impl DescribedApp {
 #[derive(Clone, Copy)]
 enum DocumentOrigin<'a> {
     /// A registered instance and its start, as in [`ContractSource::Instance`].
-    Url(&'a DocumentLocations, &'a str),
+    Instance(&'a DocumentLocations, &'a str),
     App(&'a DescribedApp),
     /// The text of `--app-contract`.
     Configured(&'a DescribedApp),
@@ -85,14 +85,14 @@ enum DocumentOrigin<'a> {
 impl<'a> DocumentOrigin<'a> {
     fn locations(self) -> &'a DocumentLocations {
         match self {
-            Self::Url(locations, _) => locations,
+            Self::Instance(locations, _) => locations,
             Self::App(app) | Self::Configured(app) => &app.locations,
         }
     }
 
     fn cache_key(self) -> String {
         match self {
-            Self::Url(locations, start) => format!("{locations:?} {start}"),
+            Self::Instance(locations, start) => format!("{locations:?} {start}"),
             Self::App(_) => "app".to_owned(),
             Self::Configured(_) => "given".to_owned(),
         }
@@ -103,7 +103,7 @@ impl<'a> DocumentOrigin<'a> {
     async fn fetch_document(self, kind: ContractDocument) -> Option<Bytes> {
         let (method, _) = kind.request();
         let (status, body) = match self {
-            Self::Url(locations, _) => {
+            Self::Instance(locations, _) => {
                 fetch(method, &locations.url(kind), MAX_LEARNED_BYTES as u64).await?
             }
             Self::App(app) if app.locations.is_at_management_port(kind) => {
@@ -164,12 +164,12 @@ impl ContractLearner {
     }
 
     /// Sets the app of this node. Only the first call has an effect.
-    pub fn connect(&self, app: DescribedApp) {
+    pub fn set_app(&self, app: DescribedApp) {
         let _ = self.app.set(app);
     }
 
     /// Returns the row for a query of the catalogue, from the first source that has a contract.
-    pub async fn row(&self, query: &ContractQuery) -> LargeRow {
+    pub async fn fetch_row(&self, query: &ContractQuery) -> LargeRow {
         let deadline = clock::runtime() + FETCH_TIMEOUT;
         for source in &query.sources {
             let row = match source {
@@ -177,7 +177,7 @@ impl ContractLearner {
                     self.fetch_from_node(node, &query.service, deadline).await
                 }
                 ContractSource::Instance { places, start } if self.context.calls_instances => {
-                    self.get_or_fetch(DocumentOrigin::Url(places, start), deadline)
+                    self.get_or_fetch(DocumentOrigin::Instance(places, start), deadline)
                         .await
                         .row
                 }
@@ -206,8 +206,8 @@ impl ContractLearner {
     /// Handles another node's request for the methods of this node's app. Returns `None` for any
     /// other request.
     pub async fn handle_peer_request(&self, request: &RegistryRequest) -> Option<HandlerResponse> {
-        let (path, service) = request.path.split_at_checked(PATH.len())?;
-        if !request.is_internal || !path.iter().map(String::as_str).eq(PATH) {
+        let (path, service) = request.path.split_at_checked(PEER_REQUEST_PATH.len())?;
+        if !request.is_internal || !path.iter().map(String::as_str).eq(PEER_REQUEST_PATH) {
             return None;
         }
 
@@ -226,7 +226,7 @@ impl ContractLearner {
         let app = self
             .app
             .get()
-            .filter(|app| app.provides(service, self.context.own_domain()))?;
+            .filter(|app| app.provides(service, self.context.confined_domain()))?;
         self.get_or_fetch(DocumentOrigin::App(app), deadline)
             .await
             .row
@@ -243,7 +243,7 @@ impl ContractLearner {
             return self.fetch_from_own_app(service, deadline).await;
         }
 
-        let mut request = RegistryRequest::internal(Verb::Get, &PATH, "", "", 0);
+        let mut request = RegistryRequest::internal(Verb::Get, &PEER_REQUEST_PATH, "", "", 0);
         request.path.extend_from_slice(service);
         let call = encode_request(rand::random(), &request, false);
 
@@ -340,12 +340,13 @@ async fn fetch_contract(
         }
     }
 
-    let name = match origin {
+    let service_name = match origin {
         DocumentOrigin::App(app) | DocumentOrigin::Configured(app) => app.service.last().cloned(),
-        DocumentOrigin::Url(..) => None,
+        DocumentOrigin::Instance(..) => None,
     };
     let finish = move |budget: &WorkBudget| {
-        let for_chassis = name.and_then(|name| learned.for_chassis(&name, budget));
+        let for_chassis =
+            service_name.and_then(|service_name| learned.for_chassis(&service_name, budget));
         FetchedContract {
             for_chassis,
             row: learned.into_row(),

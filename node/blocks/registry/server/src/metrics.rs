@@ -2,7 +2,7 @@
 
 use callboard_registry_core::keys::RegistryTable;
 use callboard_registry_core::store::RowStore;
-use callboard_telemetry::metrics::computed_by;
+use callboard_telemetry::metrics::computed_with_labels;
 use prometheus::proto::MetricFamily;
 use prometheus::proto::MetricType::GAUGE;
 
@@ -11,7 +11,7 @@ use prometheus::proto::MetricType::GAUGE;
 pub fn table_sizes(rows: &RowStore) -> Vec<MetricFamily> {
     let table_gauge = |name: &str, help: &str, table| {
         let counts = rows.count_by_domain(table).into_iter();
-        computed_by(
+        computed_with_labels(
             GAUGE,
             name,
             help,

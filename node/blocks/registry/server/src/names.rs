@@ -40,7 +40,7 @@ pub struct NameKeeper {
     /// The services that the app has tried to change, and until when each is listed.
     refused_services: Mutex<BTreeMap<OwnedName, Instant>>,
     service_refused: Notify,
-    listed: Mutex<BTreeMap<OwnedKind, Vec<Problem>>>,
+    listed_problems: Mutex<BTreeMap<OwnedKind, Vec<Problem>>>,
 }
 
 impl NameKeeper {
@@ -57,7 +57,7 @@ impl NameKeeper {
             caught_up: OnceCell::new(),
             refused_services: Mutex::default(),
             service_refused: Notify::new(),
-            listed: Mutex::default(),
+            listed_problems: Mutex::default(),
         }
     }
 
@@ -98,13 +98,13 @@ impl NameKeeper {
         kind: OwnedKind,
         claims: &BTreeSet<NameClaim>,
     ) -> Option<ClaimPreview> {
-        let preview = self.store(claims).await;
+        let preview = self.store_claims(claims).await;
         self.report_refusals(kind, preview.as_ref());
         preview
     }
 
     /// The stored names of one kind that the app has, or has lost to their present owners.
-    pub fn owned(&self, kind: OwnedKind) -> BTreeMap<String, OwnedPeriod> {
+    pub fn ownership_periods(&self, kind: OwnedKind) -> BTreeMap<String, OwnedPeriod> {
         names::ownership_periods(&self.rows.read(), &self.context.app, kind)
     }
 
@@ -146,8 +146,8 @@ impl NameKeeper {
     }
 
     /// Claims the app's id as its name. Returns `false` if the leader has not confirmed the claim.
-    pub(crate) async fn claim_id(&self) -> bool {
-        self.store(&BTreeSet::new())
+    pub(crate) async fn claim_app_id(&self) -> bool {
+        self.store_claims(&BTreeSet::new())
             .await
             .is_none_or(|preview| preview.is_stored)
     }
@@ -201,7 +201,7 @@ impl NameKeeper {
 
     /// Has the leader store any claims that are not stored yet. Returns `None` if names have no
     /// owners.
-    async fn store(&self, claims: &BTreeSet<NameClaim>) -> Option<ClaimPreview> {
+    async fn store_claims(&self, claims: &BTreeSet<NameClaim>) -> Option<ClaimPreview> {
         if !self.is_enabled() {
             return None;
         }
@@ -245,7 +245,7 @@ impl NameKeeper {
 
     /// Replaces the problems about names of this kind.
     fn report_refusals(&self, kind: OwnedKind, preview: Option<&ClaimPreview>) {
-        let problem = |(NameClaim { name, .. }, verdict): (&NameClaim, &ClaimVerdict)| {
+        let to_problem = |(NameClaim { name, .. }, verdict): (&NameClaim, &ClaimVerdict)| {
             let ClaimVerdict::Refused(refusal) = verdict else {
                 return None;
             };
@@ -262,12 +262,15 @@ impl NameKeeper {
         };
 
         let verdicts = preview.into_iter().flat_map(|preview| &preview.verdicts);
-        let problems: Vec<_> = verdicts.filter_map(problem).take(MAX_LISTED).collect();
+        let problems: Vec<_> = verdicts.filter_map(to_problem).take(MAX_LISTED).collect();
 
-        let mut listed = self.listed.lock();
+        let mut listed = self.listed_problems.lock();
         let current = listed.entry(kind).or_default();
-        for problem in problems.iter().filter(|problem| !current.contains(problem)) {
-            tracing::warn!("{problem}");
+        for to_problem in problems
+            .iter()
+            .filter(|to_problem| !current.contains(to_problem))
+        {
+            tracing::warn!("{to_problem}");
         }
         *current = problems;
 

@@ -76,7 +76,7 @@ impl LongPolls {
         let relevant_change = async {
             // An error means that changes were missed.
             while let Ok(changes) = changes.recv().await {
-                if changes.iter().any(|change| wait.ends(change)) {
+                if changes.iter().any(|change| wait.is_ended_by(change)) {
                     return;
                 }
             }

@@ -25,7 +25,7 @@ struct OwnRegistration {
     service_id: String,
     status: RegisteredStatus,
     /// Whether the service has accepted or refused this node's contract.
-    has_contract: bool,
+    is_contract_settled: bool,
 }
 
 /// An instance that this node registers.
@@ -132,7 +132,7 @@ impl InstanceKeeper<'_> {
 
         // This deletes the services that another app has registered under this name, so it must
         // come first.
-        if self.kind == OwnInstanceKind::App && !self.names.claim_id().await {
+        if self.kind == OwnInstanceKind::App && !self.names.claim_app_id().await {
             return Err(RETRY_DELAY);
         }
 
@@ -140,10 +140,10 @@ impl InstanceKeeper<'_> {
         let service_id = self
             .send_registration((instance.registration)(status, now))
             .await?;
-        let mut has_contract = previous.is_some_and(|previous| previous.has_contract);
+        let mut is_contract_settled = previous.is_some_and(|previous| previous.is_contract_settled);
         if let Some(contract) = &instance.contract {
-            has_contract = self
-                .ensure_contract(contract, &instance.tenant, &service_id, has_contract)
+            is_contract_settled = self
+                .ensure_contract(contract, &instance.tenant, &service_id, is_contract_settled)
                 .await;
         }
 
@@ -164,32 +164,32 @@ impl InstanceKeeper<'_> {
         Ok(OwnRegistration {
             service_id,
             status,
-            has_contract,
+            is_contract_settled,
         })
     }
 
     /// Stores the contract, unless the service has it. It is deleted together with the service.
     /// Returns whether this is done.
     ///
-    /// If `was_done`, any stored contract stays. It may come from a node whose app has a different
+    /// If `was_settled`, any stored contract stays. It may come from a node whose app has a different
     /// version, and the two nodes would otherwise overwrite each other with every heartbeat.
     async fn ensure_contract(
         &self,
         contract: &SidecarContract,
         tenant: &Tenant,
-        service: &str,
-        was_done: bool,
+        service_id: &str,
+        was_settled: bool,
     ) -> bool {
         let now = clock::wall().as_secs();
         let stored = self
-            .execute(contract.existence_request(tenant, service, now))
+            .execute(contract.existence_request(tenant, service_id, now))
             .await;
-        if contract.is_confirmed_by(&stored) || was_done && stored.status.is_success() {
+        if contract.is_confirmed_by(&stored) || was_settled && stored.status.is_success() {
             return true;
         }
 
         let response = self
-            .execute(contract.upload_request(tenant, service, now))
+            .execute(contract.upload_request(tenant, service_id, now))
             .await;
         if !response.status.is_success() {
             let reason = String::from_utf8_lossy(&response.body);

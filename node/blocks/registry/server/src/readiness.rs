@@ -16,9 +16,9 @@ pub struct Readiness {
     /// Whether the settings of this node switch accounts on.
     wants_accounts: bool,
     /// Whether this node has switched accounts on or off, as its settings say.
-    has_switched: AtomicBool,
+    has_switched_accounts: AtomicBool,
     /// Whether this node has caught up with the leader at least once.
-    is_current: AtomicBool,
+    has_caught_up: AtomicBool,
 }
 
 impl Readiness {
@@ -32,8 +32,8 @@ impl Readiness {
             rows,
             settings,
             wants_accounts,
-            has_switched: AtomicBool::default(),
-            is_current: AtomicBool::default(),
+            has_switched_accounts: AtomicBool::default(),
+            has_caught_up: AtomicBool::default(),
         }
     }
 
@@ -52,15 +52,15 @@ impl Readiness {
     /// Whether the rows may be stale, as they are after a start and while the group has no
     /// majority.
     pub fn is_stale(&self) -> bool {
-        !self.settings.get().cluster.writable || !self.is_current.load(Ordering::Relaxed)
+        !self.settings.get().cluster.writable || !self.has_caught_up.load(Ordering::Relaxed)
     }
 
-    pub fn mark_current(&self) {
-        self.is_current.store(true, Ordering::Relaxed);
+    pub fn mark_caught_up(&self) {
+        self.has_caught_up.store(true, Ordering::Relaxed);
     }
 
-    pub fn mark_switched(&self) {
-        self.has_switched.store(true, Ordering::Release);
+    pub fn mark_accounts_switched(&self) {
+        self.has_switched_accounts.store(true, Ordering::Release);
     }
 
     /// Whether this node waits until accounts are on. Until then it must not serve clients: it
@@ -71,6 +71,6 @@ impl Readiness {
     fn awaits_accounts(&self) -> bool {
         self.wants_accounts
             && self.settings.get().accounts.is_none()
-            && !self.has_switched.load(Ordering::Acquire)
+            && !self.has_switched_accounts.load(Ordering::Acquire)
     }
 }

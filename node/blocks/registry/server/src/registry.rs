@@ -46,7 +46,7 @@ use crate::rows::LocalRows;
 use crate::runner::HandlerRunner;
 use crate::settings::SharedSettings;
 use crate::sockets::SocketServer;
-use crate::startup::{become_current, switch_accounts};
+use crate::startup::{catch_up_once, switch_accounts};
 use crate::subscribers::NacosSubscribers;
 use crate::watchers::WatcherTable;
 
@@ -105,7 +105,7 @@ impl ServiceRegistry {
             readiness: Readiness::new(rows.clone(), settings.clone(), &context.accounts),
             polls: polls.clone(),
             runner,
-            large: LargeRowReader::new(context.clone(), rows.clone()),
+            large_rows: LargeRowReader::new(context.clone(), rows.clone()),
             dependencies,
             leader: LeaderClient::new(context.clone(), rows.clone(), committer.clone()),
         });
@@ -200,7 +200,7 @@ impl ServiceRegistry {
 
         let router = self.router.clone();
         spawn_until_stop(tasks, TaskKind::Work, "registry-current", async move {
-            become_current(&router).await
+            catch_up_once(&router).await
         });
     }
 
@@ -251,7 +251,7 @@ impl ServiceRegistry {
     /// Returns the key under which a client's failed logins are counted. `peer` is the remote
     /// address of its connection.
     pub fn client_key(&self, peer: IpAddr, headers: &HeaderMap) -> String {
-        client_address(peer, headers, self.context.proxies)
+        client_address(peer, headers, self.context.trusted_proxies)
     }
 
     /// Keeps an instance registered until the node stops. `to_status` derives the instance's status
@@ -278,7 +278,7 @@ impl ServiceRegistry {
     /// Lets the registry fetch the contract of this node's app on demand. Only the first call has
     /// an effect.
     pub fn connect_app(&self, app: DescribedApp) {
-        self.router.learner.connect(app);
+        self.router.learner.set_app(app);
     }
 
     /// Fetches the contracts of this node's app for Java Chassis 3, which takes a few seconds at
@@ -317,7 +317,7 @@ impl ServiceRegistry {
     /// Reads a large row from a replica that is as recent as this node. Returns `None` if no
     /// replica responds.
     pub async fn read_large(&self, key: Bytes) -> Option<LargeRow> {
-        self.router.large.read(key).await
+        self.router.large_rows.read(key).await
     }
 
     /// Returns the instances of a service that the app `caller` can call, with the revision of the
@@ -337,7 +337,7 @@ impl ServiceRegistry {
             return Some((0, CallableService::ProvidedByNodes));
         }
 
-        let domain = self.context.own_domain().unwrap_or(&tenant.domain);
+        let domain = self.context.confined_domain().unwrap_or(&tenant.domain);
         let tenant = &Tenant {
             domain: domain.to_owned(),
             project: tenant.project.clone(),

@@ -40,7 +40,7 @@ pub struct RequestRouter {
     pub readiness: Readiness,
     pub polls: Arc<LongPolls>,
     pub runner: Arc<HandlerRunner>,
-    pub large: LargeRowReader,
+    pub large_rows: LargeRowReader,
     pub dependencies: Arc<DependencyQueue>,
     pub leader: LeaderClient,
     pub learner: Arc<ContractLearner>,
@@ -141,7 +141,7 @@ impl RequestRouter {
                 Err(Failure::NeedsRows(keys)) => {
                     if let Some(query) = keys.first().and_then(|key| ContractQuery::from_key(key)) {
                         // Boxed, because it is large and rare.
-                        learned = Some(Box::pin(self.learner.row(&query)).await);
+                        learned = Some(Box::pin(self.learner.fetch_row(&query)).await);
                         continue;
                     }
 
@@ -149,7 +149,7 @@ impl RequestRouter {
                     // older rows.
                     let is_behind = keys.iter().any(|key| fetched.contains_key(key));
                     if is_behind && !self.leader.catch_up().await
-                        || !self.large.fetch(keys, &mut fetched).await
+                        || !self.large_rows.fetch(keys, &mut fetched).await
                     {
                         break;
                     }

@@ -23,7 +23,7 @@ pub struct LocalRows {
     /// blocks no thread.
     slow_readers: tokio::sync::RwLock<()>,
     /// The log index up to which the rows are complete, or 0 if they never were.
-    reached: watch::Sender<u64>,
+    reached_index: watch::Sender<u64>,
 }
 
 impl LocalRows {
@@ -80,22 +80,22 @@ impl LocalRows {
     /// Marks the rows as complete up to this log index.
     pub async fn mark_complete(&self, index: u64) {
         self.write().await.set_index(index);
-        self.reached.send_replace(index);
+        self.reached_index.send_replace(index);
     }
 
     pub fn watch(&self) -> watch::Receiver<u64> {
-        self.reached.subscribe()
+        self.reached_index.subscribe()
     }
 
     pub fn index(&self) -> u64 {
-        *self.reached.borrow()
+        *self.reached_index.borrow()
     }
 
     /// Waits until the rows are complete up to this log index.
     pub async fn wait_for_index(&self, index: u64) {
         // The sender lives as long as `self`.
         let _ = self
-            .reached
+            .reached_index
             .subscribe()
             .wait_for(|reached| *reached >= index)
             .await;

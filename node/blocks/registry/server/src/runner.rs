@@ -37,7 +37,7 @@ pub struct HandlerRunner {
     rows: Arc<LocalRows>,
     settings: Arc<SharedSettings>,
     /// Permits for requests that hash passwords.
-    hashing: Arc<Semaphore>,
+    hashing_permits: Arc<Semaphore>,
     tasks: Tasks,
 }
 
@@ -46,7 +46,7 @@ impl HandlerRunner {
         Self {
             rows,
             settings,
-            hashing: Arc::new(Semaphore::new(max_concurrent_hashes())),
+            hashing_permits: Arc::new(Semaphore::new(max_concurrent_hashes())),
             tasks,
         }
     }
@@ -55,11 +55,17 @@ impl HandlerRunner {
     pub async fn draft(
         &self,
         request: &RegistryRequest,
-        large: impl Fn(&Bytes) -> Option<LargeRow> + Send + 'static,
+        read_large_row: impl Fn(&Bytes) -> Option<LargeRow> + Send + 'static,
     ) -> DraftedRequest {
         let settings = self.settings.get();
         let inline = WorkBudget::try_inline(|budget| {
-            DraftedRequest::run_handler(request, &settings, &self.rows.read(), &large, budget)
+            DraftedRequest::run_handler(
+                request,
+                &settings,
+                &self.rows.read(),
+                &read_large_row,
+                budget,
+            )
         });
         if let Some(drafted) = inline {
             return drafted;
@@ -72,7 +78,13 @@ impl HandlerRunner {
             Box::pin(async move {
                 let budget = &budget;
                 rows.read_in_pool(budget, move |rows| {
-                    DraftedRequest::run_handler(&owned_request, &settings, rows, &large, budget)
+                    DraftedRequest::run_handler(
+                        &owned_request,
+                        &settings,
+                        rows,
+                        &read_large_row,
+                        budget,
+                    )
                 })
                 .await
             })
@@ -95,7 +107,7 @@ impl HandlerRunner {
         add_locks: impl FnOnce(&mut RegistryRequest),
     ) -> DraftedRequest {
         let Ok(Ok(permit)) =
-            tokio::time::timeout(HASHING_WAIT, self.hashing.clone().acquire_owned()).await
+            tokio::time::timeout(HASHING_WAIT, self.hashing_permits.clone().acquire_owned()).await
         else {
             let response = unavailable(request, "too many passwords are being checked: try again");
             return DraftedRequest::failed(Failure::Response(Box::new(response)));

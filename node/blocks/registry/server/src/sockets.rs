@@ -103,7 +103,7 @@ pub struct SocketServer {
     watchers: Arc<WatcherTable>,
     router: Arc<RequestRouter>,
     /// The open websockets, by client.
-    open: Arc<FairShares>,
+    socket_permits: Arc<FairShares>,
 }
 
 impl SocketServer {
@@ -118,7 +118,7 @@ impl SocketServer {
             rows,
             watchers,
             router,
-            open: FairShares::new(descriptors::budget().registry_sockets),
+            socket_permits: FairShares::new(descriptors::budget().registry_sockets),
         }
     }
 
@@ -129,7 +129,7 @@ impl SocketServer {
         request: &mut Request<()>,
         registry_request: &RegistryRequest,
     ) -> Option<Response<Body>> {
-        let permit = self.open.try_acquire(&registry_request.client);
+        let permit = self.socket_permits.try_acquire(&registry_request.client);
         let admitted = match self.router.readiness.wait(false).await {
             Ok(()) if permit.is_some() => match self.admit(registry_request) {
                 Ok(admitted) => Some(admitted?),

@@ -9,11 +9,11 @@ use crate::context::{ATTEMPT_DELAY, RETRY_DELAY};
 use crate::requests::RequestRouter;
 
 /// Catches up with the leader once. Until then, this node's rows may be stale.
-pub async fn become_current(router: &RequestRouter) {
+pub async fn catch_up_once(router: &RequestRouter) {
     while !router.leader.catch_up().await {
         tokio::time::sleep(ATTEMPT_DELAY).await;
     }
-    router.readiness.mark_current();
+    router.readiness.mark_caught_up();
 }
 
 /// Switches accounts on or off for the whole cluster, as the settings of this node say.
@@ -22,7 +22,7 @@ pub async fn switch_accounts(router: &RequestRouter, accounts: &AccountsConfig) 
         let response = router.dispatch(request).await;
         // If accounts were on already, the rows of this node may be too old to show it.
         if response.status.is_success() && router.leader.catch_up().await {
-            return router.readiness.mark_switched();
+            return router.readiness.mark_accounts_switched();
         }
 
         let why = String::from_utf8_lossy(&response.body);

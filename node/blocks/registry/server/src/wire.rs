@@ -23,7 +23,7 @@ pub fn encode_request(
     sent_before: bool,
 ) -> wire::RegistryCall {
     let forwarded_headers = callboard_registry_core::request::HEADERS;
-    let pair = |(name, value): &(String, String)| wire::QueryPair {
+    let encode_pair = |(name, value): &(String, String)| wire::QueryPair {
         name: name.clone(),
         value: value.clone(),
     };
@@ -32,7 +32,7 @@ pub fn encode_request(
         id: id.to_be_bytes().to_vec().into(),
         method: request.verb.map_or("", Verb::name).to_owned(),
         path: request.path.clone(),
-        query: request.query.iter().map(pair).collect(),
+        query: request.query.iter().map(encode_pair).collect(),
         headers: encode_headers(
             request
                 .headers
@@ -107,11 +107,11 @@ pub fn decode_response(response: wire::RegistryAnswer) -> HandlerResponse {
 fn encode_headers<'a>(
     headers: impl Iterator<Item = (&'a HeaderName, &'a HeaderValue)>,
 ) -> Vec<wire::Header> {
-    let header = |(name, value): (&HeaderName, &HeaderValue)| wire::Header {
+    let encode_header = |(name, value): (&HeaderName, &HeaderValue)| wire::Header {
         name: name.as_str().to_owned(),
         value: value.as_bytes().to_vec().into(),
     };
-    headers.map(header).collect()
+    headers.map(encode_header).collect()
 }
 
 /// Decodes headers, skipping invalid ones.

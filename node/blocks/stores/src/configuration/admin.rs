@@ -61,7 +61,7 @@ impl ItemStore {
             defined.namespace == api.state.actors.namespace() && role != Some(OperatorRole::Reader);
         let resources = api.node.resources.current();
         let component = resources
-            .configurations
+            .configuration_stores
             .iter()
             .find(|component| component.name == defined.name && component.encryption.is_some());
 
@@ -175,7 +175,7 @@ impl ItemStore {
         )
     }
 
-    fn line(&self, key: &str, stored: &StateValue) -> SettingLine {
+    fn setting_line(&self, key: &str, stored: &StateValue) -> SettingLine {
         let text = self.text(stored);
         SettingLine {
             namespace: self.defined.namespace.clone(),
@@ -246,7 +246,7 @@ impl ItemStore {
             value,
             at: Some(rfc3339(now)),
         };
-        if let Err(error) = Box::pin(self.record(api, key, previous, version)).await {
+        if let Err(error) = Box::pin(self.record_version(api, key, previous, version)).await {
             tracing::warn!(
                 key,
                 %error,
@@ -257,7 +257,7 @@ impl ItemStore {
     }
 
     /// Adds `version` to the history of an item, retrying if the history changes concurrently.
-    async fn record(
+    async fn record_version(
         &self,
         api: &ConfigurationApi,
         key: &str,
@@ -367,7 +367,7 @@ pub async fn items(
                 .await
                 .map_err(read_failed)?;
             page.items
-                .extend(found.map(|stored| store.line(key, &stored)));
+                .extend(found.map(|stored| store.setting_line(key, &stored)));
             continue;
         }
 
@@ -375,7 +375,7 @@ pub async fn items(
             .as_ref()
             .filter(|after| after[0] == defined.namespace && after[1] == defined.name);
         let after_key = store_cursor.map(|after| after[2].as_str());
-        let (mut rows, more) = api
+        let (mut rows, has_more) = api
             .state
             .actors
             .state_page(&bucket, after_key)
@@ -383,13 +383,13 @@ pub async fn items(
             .map_err(read_failed)?;
 
         let capacity = limit - page.items.len();
-        let more = more || rows.len() > capacity;
+        let has_more = has_more || rows.len() > capacity;
         rows.truncate(capacity);
         page.items.extend(
             rows.iter()
-                .map(|row| truncate_value(store.line(&row.key, &row.value))),
+                .map(|row| truncate_value(store.setting_line(&row.key, &row.value))),
         );
-        if let Some(last) = rows.last().filter(|_| more) {
+        if let Some(last) = rows.last().filter(|_| has_more) {
             page.next = cursor_for(&last.key);
             break;
         }
@@ -506,7 +506,7 @@ fn truncate_value(line: SettingLine) -> SettingLine {
 
 /// Adds the current value to the history, if an app has changed it since the last record.
 fn with_current(versions: Vec<SettingVersion>, current: Option<String>) -> Vec<SettingVersion> {
-    let is_recorded = versions.first().and_then(|last| last.value.as_ref()) == current.as_ref();
+    let is_recorded = versions.first().and_then(|newest| newest.value.as_ref()) == current.as_ref();
     if is_recorded {
         versions
     } else {

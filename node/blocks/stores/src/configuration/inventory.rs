@@ -38,7 +38,12 @@ pub fn register_handlers(
 ) -> PeerHandlers {
     handlers.serve_query(move |_: DefinedStoresQuery| -> Vec<DefinedStore> {
         let mut defined = Vec::new();
-        for store in resources.current().configurations.iter().take(MAX_STORES) {
+        for store in resources
+            .current()
+            .configuration_stores
+            .iter()
+            .take(MAX_STORES)
+        {
             defined.push(DefinedStore {
                 namespace: namespace.clone(),
                 name: store.name.clone(),

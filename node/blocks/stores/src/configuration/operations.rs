@@ -87,7 +87,7 @@ pub async fn get(
 
     let started_at = clock::monotonic();
     let items = read_all(api, &component, &keys).await;
-    api.state.components.record(
+    api.state.component_metrics.record(
         ComponentKind::Configuration,
         (store, "get"),
         started_at,
@@ -104,13 +104,13 @@ pub async fn get(
 ///
 /// Guides for Dapr put the items into Redis, which this node never reads.
 async fn warn_if_empty(api: &ConfigurationApi, store: &StateComponent) {
-    let is_first = api
+    let is_first_check = api
         .subscriptions
         .checked_stores
         .lock()
         .insert(store.name.clone());
 
-    if is_first
+    if is_first_check
         && state::read_page(&api.state, store, None)
             .await
             .is_ok_and(|(items, _)| items.is_empty())
@@ -232,13 +232,13 @@ fn parse_item(stored: FoundValue, is_redis: bool) -> StoredItem {
 fn find_store(api: &ConfigurationApi, store: &str) -> Result<Arc<StateComponent>, ApiError> {
     let resources = api.node.resources.current();
     let found = resources
-        .configurations
+        .configuration_stores
         .iter()
         .find(|component| component.name == store)
         .cloned();
 
     found.ok_or_else(|| {
-        let (code, reason, message) = match resources.configurations.is_empty() {
+        let (code, reason, message) = match resources.configuration_stores.is_empty() {
             true => (
                 ApiCode::ConfigurationStoreNotConfigured,
                 "DAPR_CONFIGURATION_STORE_NOT_CONFIGURED",
@@ -299,7 +299,7 @@ impl ConfigurationWatch {
         };
 
         let result = watch.load_etags().await;
-        api.state.components.record(
+        api.state.component_metrics.record(
             ComponentKind::Configuration,
             (&watch.store, "get"),
             started_at,

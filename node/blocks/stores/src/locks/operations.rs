@@ -105,22 +105,22 @@ pub async fn lock(
     let mut written_revision = None;
     let mut writes = 0;
     for _ in 0..MAX_WRITES {
-        let revision = match kind {
+        let expected_revision = match kind {
             LockRequestKind::Take => written_revision.take(),
             LockRequestKind::Prolong => {
                 let stored = lock.revision().await;
                 match stored.map_err(|error| acquire_error(writes, &error))? {
-                    Some(revision) => Some(revision),
+                    Some(expected_revision) => Some(expected_revision),
                     None => return Ok(LockResponse::Refused),
                 }
             }
         };
 
         let started_at = clock::monotonic();
-        match lock.write(revision).await {
+        match lock.write(expected_revision).await {
             Ok(()) => writes += 1,
             Err(error) if !is_conflict(&error) => return Err(acquire_error(writes, &error)),
-            Err(_) if revision.is_none() => return Ok(LockResponse::Refused),
+            Err(_) if expected_revision.is_none() => return Ok(LockResponse::Refused),
             Err(_) => continue,
         }
 

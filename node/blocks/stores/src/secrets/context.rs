@@ -10,12 +10,15 @@ use crate::metrics::ComponentCalls;
 #[derive(Clone)]
 pub struct SecretApi {
     pub(super) node: HandlerContext,
-    pub(super) components: Arc<ComponentCalls>,
+    pub(super) component_metrics: Arc<ComponentCalls>,
 }
 
 impl SecretApi {
-    /// Creates the API. It counts its operations in `components`.
-    pub fn new(node: HandlerContext, components: Arc<ComponentCalls>) -> Self {
-        Self { node, components }
+    /// Creates the API. It counts its operations in `component_metrics`.
+    pub fn new(node: HandlerContext, component_metrics: Arc<ComponentCalls>) -> Self {
+        Self {
+            node,
+            component_metrics,
+        }
     }
 }

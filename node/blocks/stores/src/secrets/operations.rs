@@ -21,10 +21,10 @@ pub async fn get(
 ) -> Result<SecretTexts, ApiError> {
     let resources = api.node.resources.current();
     let started_at = clock::monotonic();
-    check_store(&resources, store)?;
+    check_store_exists(&resources, store)?;
 
     let result = read(&resources, store, name, namespace).await;
-    api.components
+    api.component_metrics
         .record(ComponentKind::Secret, (store, "get"), started_at, &result);
     result
 }
@@ -69,7 +69,7 @@ pub async fn get_all(
 ) -> Result<Vec<(String, SecretTexts)>, ApiError> {
     let resources = api.node.resources.current();
     let started_at = clock::monotonic();
-    check_store(&resources, store)?;
+    check_store_exists(&resources, store)?;
 
     let variables = std::env::vars_os()
         .filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)))
@@ -84,7 +84,7 @@ pub async fn get_all(
                 format!("failed getting secrets from secret store {store}: {message}"),
             )
         });
-    api.components.record(
+    api.component_metrics.record(
         ComponentKind::Secret,
         (store, "bulk_get"),
         started_at,
@@ -101,7 +101,7 @@ pub async fn get_all(
         .collect())
 }
 
-fn check_store(resources: &Resources, store: &str) -> Result<(), ApiError> {
+fn check_store_exists(resources: &Resources, store: &str) -> Result<(), ApiError> {
     if resources.secrets.names().next().is_none() {
         let message = resources
             .secrets

@@ -17,24 +17,24 @@ pub struct StateApi {
     pub(crate) actors: Actors,
     /// Builds the events of an outbox.
     pub(super) pubsub: PubsubApi,
-    pub(crate) components: Arc<ComponentCalls>,
+    pub(crate) component_metrics: Arc<ComponentCalls>,
     /// Whether the `partitionBy` of each store fits its values.
     pub(super) layouts: Arc<StoreLayouts>,
 }
 
 impl StateApi {
-    /// Creates the API. It counts its operations in `components`, and registers those metrics.
+    /// Creates the API. It counts its operations in `component_metrics`, and registers those metrics.
     pub fn new(
         node: HandlerContext,
         actors: Actors,
         pubsub: PubsubApi,
-        components: Arc<ComponentCalls>,
+        component_metrics: Arc<ComponentCalls>,
     ) -> Self {
         Self {
             node,
             actors,
             pubsub,
-            components,
+            component_metrics,
             layouts: Arc::default(),
         }
     }

@@ -159,5 +159,5 @@ async fn transact(
 }
 
 async fn query(api: &StateApi, request: QueryStateRequest) -> Result<QueryStateResponse, ApiError> {
-    Err(operations::query(api, &request.store_name))
+    Err(operations::query_error(api, &request.store_name))
 }

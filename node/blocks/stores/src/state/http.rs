@@ -2,8 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use callboard_handler::headers::TTL_EXPIRES;
-use callboard_handler::large_requests::{begin_in_pool, hold_copies};
+use callboard_handler::headers::TTL_EXPIRE_TIME;
+use callboard_handler::large_requests::{begin_in_pool, reserve_metadata_copies};
 use callboard_handler::query::QueryParameters;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, json as json_answer, no_content};
@@ -41,21 +41,26 @@ async fn try_handle(
 
     // Metadata in the query replaces that in the body.
     let query_metadata: Vec<_> = query.metadata().collect();
-    let hold_for = |items| {
-        hold_copies(
+    let reserve_copies_for = |items| {
+        reserve_metadata_copies(
             query_metadata.iter().map(|(name, value)| (name, value)),
             items,
         )
     };
-    let with_query = |mut metadata: RequestMetadata| {
+    let with_query_metadata = |mut metadata: RequestMetadata| {
         metadata.extend(query_metadata.iter().cloned());
         metadata
     };
 
     match call {
         StateCall::Get { key } => {
-            let found =
-                operations::get(api, &store, &key, &with_query(RequestMetadata::new())).await?;
+            let found = operations::get(
+                api,
+                &store,
+                &key,
+                &with_query_metadata(RequestMetadata::new()),
+            )
+            .await?;
             return Ok(found.map_or_else(no_content, value_response));
         }
         StateCall::GetBulk => {
@@ -65,18 +70,24 @@ async fn try_handle(
                 parallelism,
                 metadata,
             } = items::parse_bulk_get(&body).map_err(ApiError::malformed)?;
-            let items =
-                operations::get_bulk(api, &store, keys, parallelism, &with_query(metadata)).await?;
+            let items = operations::get_bulk(
+                api,
+                &store,
+                keys,
+                parallelism,
+                &with_query_metadata(metadata),
+            )
+            .await?;
             return bulk_response(api, items).await;
         }
         StateCall::Save => {
             operations::check_store_exists(api, &store)?;
             let mut items = items::parse_items(&body).map_err(ApiError::malformed)?;
 
-            let _copies = hold_for(items.len())?;
-            items
-                .iter_mut()
-                .for_each(|item| item.metadata = with_query(std::mem::take(&mut item.metadata)));
+            let _copies = reserve_copies_for(items.len())?;
+            items.iter_mut().for_each(|item| {
+                item.metadata = with_query_metadata(std::mem::take(&mut item.metadata))
+            });
             operations::save(api, &store, items).await?;
         }
         StateCall::Delete { key } => {
@@ -85,7 +96,7 @@ async fn try_handle(
             let item = StateItem {
                 key,
                 etag: etag(&head.headers),
-                metadata: with_query(RequestMetadata::new()),
+                metadata: with_query_metadata(RequestMetadata::new()),
                 options,
                 ..StateItem::default()
             };
@@ -98,24 +109,24 @@ async fn try_handle(
                 metadata,
             } = items::parse_transaction(&body).map_err(ApiError::malformed)?;
 
-            let _copies = hold_for(operations.len())?;
+            let _copies = reserve_copies_for(operations.len())?;
             for item in operations
                 .iter_mut()
                 .filter_map(|operation| operation.request.as_mut())
             {
-                item.metadata = with_query(std::mem::take(&mut item.metadata));
+                item.metadata = with_query_metadata(std::mem::take(&mut item.metadata));
             }
 
             operations::transact(
                 api,
                 &store,
                 operations,
-                &with_query(metadata),
+                &with_query_metadata(metadata),
                 (&head, operations::StateValueForm::Json),
             )
             .await?;
         }
-        StateCall::Query => return Err(operations::query(api, &store)),
+        StateCall::Query => return Err(operations::query_error(api, &store)),
     }
     Ok(no_content())
 }
@@ -140,7 +151,7 @@ fn etag(headers: &HeaderMap) -> Option<Etag> {
 
 fn value_response(found: FoundValue) -> Response<Body> {
     let mut response = json_answer(found.data);
-    let headers = [(ETAG, Some(found.etag)), (TTL_EXPIRES, found.expires)];
+    let headers = [(ETAG, Some(found.etag)), (TTL_EXPIRE_TIME, found.expires)];
     for (name, text) in headers {
         if let Some(value) = text.and_then(|text| HeaderValue::try_from(text).ok()) {
             response.headers_mut().insert(name, value);
@@ -164,7 +175,7 @@ fn encode_bulk_items(items: Vec<BulkItem>) -> Result<Response<Body>, ApiError> {
         error: Option<String>,
     }
 
-    let row = |BulkItem { key, result: found }| match found {
+    let to_row = |BulkItem { key, result: found }| match found {
         Ok(Some(FoundValue {
             data,
             etag,
@@ -193,7 +204,7 @@ fn encode_bulk_items(items: Vec<BulkItem>) -> Result<Response<Body>, ApiError> {
         },
     };
 
-    let rows: Vec<StateItem> = items.into_iter().map(row).collect();
+    let rows: Vec<StateItem> = items.into_iter().map(to_row).collect();
     let text = serde_json::to_vec(&rows)
         .map_err(|error| ApiError::new(ApiCode::Error, error.to_string()))?;
     Ok(json_answer(text))

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use callboard_actors::Error;
 use callboard_actors::api::expiry;
 use callboard_base::clock;
-use callboard_handler::large_requests::hold_copies;
+use callboard_handler::large_requests::reserve_metadata_copies;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::limits;
 use callboard_machine::partition::StateValue;
@@ -82,7 +82,7 @@ pub async fn get(
 
     let started_at = clock::monotonic();
     let result = read(api, store, key, metadata).await;
-    api.components.record(
+    api.component_metrics.record(
         ComponentKind::State,
         (&store.name, "get"),
         started_at,
@@ -126,7 +126,7 @@ pub async fn get_bulk(
 
     let started_at = clock::monotonic();
     let result = read_bulk(api, store, keys, parallelism, metadata).await;
-    api.components.record(
+    api.component_metrics.record(
         ComponentKind::State,
         (&store.name, "bulk_get"),
         started_at,
@@ -152,7 +152,7 @@ async fn read_bulk(
         )));
     }
 
-    let read = async |key: &String| {
+    let read_key = async |key: &String| {
         let bucket = bucket_key(api, store, &partition_key(store, key, metadata))?;
         api.actors
             .state(&bucket, key)
@@ -173,7 +173,7 @@ async fn read_bulk(
     let mut results = Vec::with_capacity(keys.len());
     let mut bytes = 0;
     for keys in keys.chunks(concurrency) {
-        for value in join_all(keys.iter().map(&read)).await {
+        for value in join_all(keys.iter().map(&read_key)).await {
             let value = value?;
             bytes += value.as_ref().map_or(0, |value| value.value.len());
             results.push(if bytes > MAX_RESPONSE_BYTES {
@@ -280,7 +280,7 @@ pub async fn transact(
         return Err(errors::too_many_operations(component, operations.len()));
     }
 
-    let _copies = hold_copies(metadata.iter(), operations.len())?;
+    let _copies = reserve_metadata_copies(metadata.iter(), operations.len())?;
     inherit_metadata(&mut operations, metadata);
 
     let events = match &component.outbox {
@@ -364,7 +364,7 @@ fn transaction_changes(
 }
 
 /// Returns the error for queries, which no store supports.
-pub fn query(api: &StateApi, store: &str) -> ApiError {
+pub fn query_error(api: &StateApi, store: &str) -> ApiError {
     errors::find_store(api, store)
         .map_or_else(|unknown| unknown, |store| errors::query_unsupported(&store))
 }
@@ -383,7 +383,7 @@ async fn commit_changes(
     let started_at = clock::monotonic();
     // Boxed, because the future is large.
     let result = Box::pin(write(api, store, operation, changes, events)).await;
-    api.components.record(
+    api.component_metrics.record(
         ComponentKind::State,
         (&store.name, operation.label()),
         started_at,

@@ -133,10 +133,14 @@ fn match_state(method: &Method, rest: &str) -> Result<Option<StateRoute>, RouteE
         return Ok(None);
     }
 
-    let decoded = |key| unescape("key", key).map(Cow::into_owned);
+    let decode_key = |key| unescape("key", key).map(Cow::into_owned);
     let call = match (RouteVerb::from_method(method), key) {
-        (RouteVerb::Get, Some(key)) => StateCall::Get { key: decoded(key)? },
-        (RouteVerb::Delete, Some(key)) => StateCall::Delete { key: decoded(key)? },
+        (RouteVerb::Get, Some(key)) => StateCall::Get {
+            key: decode_key(key)?,
+        },
+        (RouteVerb::Delete, Some(key)) => StateCall::Delete {
+            key: decode_key(key)?,
+        },
         (RouteVerb::Write, None) => StateCall::Save,
         (RouteVerb::Write, Some("bulk")) => StateCall::GetBulk,
         (RouteVerb::Write, Some("transaction")) => StateCall::Transact,

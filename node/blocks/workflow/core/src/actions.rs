@@ -56,20 +56,20 @@ pub(crate) struct ActionRecorder<'a> {
 }
 
 impl<'a> ActionRecorder<'a> {
-    /// Creates a recorder. `reserved` is the number of bytes that the instance needs besides
+    /// Creates a recorder. `reserved_bytes` is the number of bytes that the instance needs besides
     /// history and outbox.
     pub fn new(
         scope: &'a mut InstanceScope,
         history: &'a mut ExecutionHistory,
         time: Timestamp,
-        reserved: usize,
+        reserved_bytes: usize,
     ) -> Self {
         let trace = history
             .events()
             .iter()
             .find_map(as_start)
             .and_then(ExecutionSpan::child_context);
-        let other_bytes = reserved + scope.outbox.bytes();
+        let other_bytes = reserved_bytes + scope.outbox.bytes();
         Self {
             scope,
             history,
@@ -248,7 +248,7 @@ impl<'a> ActionRecorder<'a> {
     fn resolve_address(
         &self,
         router: &TaskRouter,
-        id: &str,
+        instance_id: &str,
     ) -> Result<InstanceAddress, TaskFailureDetails> {
         let source = &self.scope.key;
         if router
@@ -260,25 +260,25 @@ impl<'a> ActionRecorder<'a> {
         }
 
         let app = router.target_app_id.as_deref().unwrap_or(&source.app);
-        InstanceKey::new(source.namespace.clone(), app, id)
+        InstanceKey::new(source.namespace.clone(), app, instance_id)
             .check()
             .map_err(|reason| failure("InvalidWorkflowAction", reason))?;
         Ok(InstanceAddress {
             app: app.to_owned(),
-            id: id.to_owned(),
+            id: instance_id.to_owned(),
         })
     }
 
     fn send_to(
         &mut self,
-        action: i32,
+        action_id: i32,
         router: &TaskRouter,
-        id: &str,
+        instance_id: &str,
         operation: InstanceOperation,
     ) -> Result<(), ExecutionFault> {
         let target = self
-            .resolve_address(router, id)
-            .map_err(|details| ExecutionFault::Invalid(action, details.error_message))?;
+            .resolve_address(router, instance_id)
+            .map_err(|details| ExecutionFault::Invalid(action_id, details.error_message))?;
         self.send(target, operation);
         self.check_size()
     }
@@ -417,8 +417,8 @@ pub(crate) fn result_event(
 }
 
 /// The id of a child that its parent has not named.
-pub(crate) fn child_id(parent: &str, action: i32) -> String {
-    format!("{parent}:{action:04x}")
+pub(crate) fn child_id(parent: &str, action_id: i32) -> String {
+    format!("{parent}:{action_id:04x}")
 }
 
 fn start_operation(

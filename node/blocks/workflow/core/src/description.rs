@@ -138,10 +138,10 @@ impl InstanceDescription {
 
         let mut history = execution.history.events().to_vec();
         for stall in &execution.meta.stalls {
-            let later = history
+            let first_later = history
                 .iter()
                 .position(|event| from_wire(event.timestamp) > from_wire(stall.timestamp));
-            history.insert(later.unwrap_or(history.len()), stall.clone());
+            history.insert(first_later.unwrap_or(history.len()), stall.clone());
         }
 
         let state = execution.state();

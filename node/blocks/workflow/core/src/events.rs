@@ -82,10 +82,10 @@ pub fn access_denied() -> TaskFailureDetails {
 
 /// Truncates the chain of causes of a worker's failure to what a row can hold.
 pub fn truncate_causes(mut details: TaskFailureDetails) -> TaskFailureDetails {
-    let last =
+    let deepest_kept =
         (0..MAX_CAUSES).try_fold(&mut details, |outer, _| outer.inner_failure.as_deref_mut());
-    if let Some(last) = last {
-        last.inner_failure = None;
+    if let Some(deepest_kept) = deepest_kept {
+        deepest_kept.inner_failure = None;
     }
     details
 }

@@ -307,7 +307,7 @@ impl Execution {
     }
 
     /// Begins a turn in the history, with the first events of the inbox.
-    pub(crate) fn consume(
+    pub(crate) fn move_inbox_to_history(
         &mut self,
         time: Timestamp,
         version: Option<wire::WorkflowVersion>,
@@ -352,12 +352,12 @@ impl Execution {
         check_limit("bytes in the event", bytes, MAX_INBOX_BYTES)
             .map_err(|over| InstanceRefusalKind::Invalid.because(over))?;
 
-        let signals = self
+        let queued_signals = self
             .inbox
             .iter()
             .filter(|event| role(event) == EventRole::Signal)
             .count();
-        if signals >= MAX_INBOX_EVENTS || self.inbox_bytes + bytes > MAX_INBOX_BYTES {
+        if queued_signals >= MAX_INBOX_EVENTS || self.inbox_bytes + bytes > MAX_INBOX_BYTES {
             return Err(InstanceRefusalKind::Busy
                 .because(format!("the inbox of workflow '{}' is full", scope.key.id)));
         }
@@ -408,19 +408,19 @@ impl Execution {
 
         is_from_target
             && result.execution_id == self.id()
-            && self.resolve(scope, result.task_id, result.output, result.failure)
+            && self.resolve_task(scope, result.task_id, result.output, result.failure)
     }
 
     /// Closes a task with its result. Returns `false` if the task was not open.
-    pub(crate) fn resolve(
+    pub(crate) fn resolve_task(
         &mut self,
         scope: &mut InstanceScope,
         id: i32,
         output: Option<String>,
         failure: Option<TaskFailureDetails>,
     ) -> bool {
-        let is_first = self.history.close(id);
-        let Some(task) = self.history.action(id).filter(|_| is_first) else {
+        let was_open = self.history.close(id);
+        let Some(task) = self.history.action(id).filter(|_| was_open) else {
             return false;
         };
         if is_terminal(self.status()) {
@@ -559,7 +559,7 @@ impl Execution {
     fn abort(&mut self, scope: &mut InstanceScope, end: wire::ExecutionCompletedEvent) {
         if !self.inbox.is_empty() {
             let time = self.tick(scope.now);
-            self.consume(time, None, self.inbox.len());
+            self.move_inbox_to_history(time, None, self.inbox.len());
         }
         self.end(scope, NO_ID, end);
     }

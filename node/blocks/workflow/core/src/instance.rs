@@ -102,7 +102,7 @@ impl WorkflowInstance {
     }
 
     /// About how many bytes of memory the instance needs.
-    pub fn memory(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         let events = self.execution().map_or(0, |execution| {
             execution.history.events().len() + execution.inbox.len()
         });
@@ -135,7 +135,7 @@ impl WorkflowInstance {
             .is_some_and(|execution| execution.meta.start_request == change.id);
         if is_repeated_start && change.child_task().is_some() && self.scope.outbox.count() == 0 {
             // A restore may have taken the parent back to the time before it got the result.
-            self.step(now, |execution, scope| execution.report_end(scope));
+            self.update_execution(now, |execution, scope| execution.report_end(scope));
         }
         if is_repeated_start || self.receipts.ids.contains(&change.id) {
             return Ok(ChangeResponse::Done);
@@ -159,7 +159,7 @@ impl WorkflowInstance {
             }
             InstanceOperation::Rerun(rerun) => {
                 let execution = rerun::begin(&mut self.scope, rerun)?;
-                self.replace(&change, execution);
+                self.replace_execution(&change, execution);
             }
             InstanceOperation::Raise(event) => {
                 self.signal(&change, EventType::EventRaised(event))?
@@ -202,7 +202,7 @@ impl WorkflowInstance {
 
     /// Takes the response to the latest turn.
     pub fn finish_turn(&mut self, response: wire::WorkflowResponse, now: Timestamp) {
-        self.step(now, |execution, scope| {
+        self.update_execution(now, |execution, scope| {
             turn::finish(execution, scope, response)
         });
     }
@@ -222,12 +222,12 @@ impl WorkflowInstance {
             self.uncommitted = Uncommitted::Step;
         }
 
-        self.step(now, |execution, scope| execution.finish_task(scope, result));
+        self.update_execution(now, |execution, scope| execution.finish_task(scope, result));
     }
 
     /// Stalls the execution, because a turn or an activity is too large for the workers.
     pub fn stall_for_size(&mut self, description: &str, now: Timestamp) {
-        self.step(now, |execution, _| {
+        self.update_execution(now, |execution, _| {
             execution.stall(now, wire::StalledReason::PayloadSizeExceeded, description)
         });
     }
@@ -235,7 +235,7 @@ impl WorkflowInstance {
     /// Ends a stall if each open activity `fits` the workers of its app. If a turn is due, its
     /// response decides.
     pub fn end_stall(&mut self, fits: impl Fn(&str, usize) -> bool) {
-        self.step(self.scope.now, |execution, _| execution.end_stall(fits));
+        self.update_execution(self.scope.now, |execution, _| execution.end_stall(fits));
     }
 
     /// Does what is due at `now`, which must not be ahead of the true time.
@@ -250,7 +250,7 @@ impl WorkflowInstance {
         }
 
         if self.purge_time().is_some_and(|due| due <= now) {
-            self.remove();
+            self.remove_execution();
         } else if let Some(execution) = &mut self.execution {
             execution.pass_time(&mut self.scope);
         }
@@ -305,9 +305,9 @@ impl WorkflowInstance {
                 self.scope.outbox.remove_first(&target);
                 if let Some((task, parent)) = change.child_task() {
                     let details = refusal.into_child_failure();
-                    self.step(now, |execution, scope| {
+                    self.update_execution(now, |execution, scope| {
                         execution.id() == parent
-                            && execution.resolve(scope, task, None, Some(details))
+                            && execution.resolve_task(scope, task, None, Some(details))
                     });
                 }
             }
@@ -322,8 +322,8 @@ impl WorkflowInstance {
     /// a wake-up.
     pub fn commit(&mut self, now: Timestamp) -> InstanceCommit {
         let InstanceScope { key, outbox, .. } = &self.scope;
-        let needs_retry = outbox.pending().any(|(to, row)| {
-            needs_alarm(&key.app, to, row) || self.drops_if_app_absent(&row.change)
+        let needs_retry = outbox.pending().any(|(target, row)| {
+            needs_alarm(&key.app, target, row) || self.drops_if_app_absent(&row.change)
         });
         self.retry_at = outbox
             .retry_time(now)
@@ -416,7 +416,7 @@ impl WorkflowInstance {
 
     /// Applies `change` to the execution, if there is one. `change` returns whether it had an
     /// effect that must be committed.
-    fn step(
+    fn update_execution(
         &mut self,
         now: Timestamp,
         change: impl FnOnce(&mut Execution, &mut InstanceScope) -> bool,
@@ -482,11 +482,11 @@ impl WorkflowInstance {
 
         let mut execution = Execution::begin(&mut self.scope, start.event, start.propagated);
         execution.meta.is_from_workflow = start.is_from_workflow;
-        self.replace(change, execution);
+        self.replace_execution(change, execution);
         Ok(ChangeResponse::Done)
     }
 
-    fn replace(&mut self, change: &InstanceChange, mut execution: Execution) {
+    fn replace_execution(&mut self, change: &InstanceChange, mut execution: Execution) {
         execution.meta.start_request = change.id;
         execution.meta.retention = change.retention;
         if let Some(previous) = self.execution.replace(execution) {
@@ -548,12 +548,12 @@ impl WorkflowInstance {
             InstanceRefusal::check_ended(execution.status())?;
         }
 
-        let is_with_parent = change.parent_execution.is_some();
+        let is_purged_with_parent = change.parent_execution.is_some();
         if !is_terminal(execution.status()) {
             if reach == TreeReach::Recursive {
                 terminate_children(execution, &mut self.scope, change, None);
             }
-            if !is_with_parent {
+            if !is_purged_with_parent {
                 let details = failure(
                     "ChildWorkflowEnded",
                     format!("child workflow '{}' was purged", self.scope.key.id),
@@ -563,15 +563,15 @@ impl WorkflowInstance {
             }
         }
 
-        self.remove();
-        if is_with_parent {
+        self.remove_execution();
+        if is_purged_with_parent {
             self.receipts.ids.clear();
         }
         Ok(())
     }
 
     /// Removes the execution. The receipts stay only if an outbox may repeat its start.
-    fn remove(&mut self) {
+    fn remove_execution(&mut self) {
         match self
             .execution
             .take()

@@ -102,9 +102,9 @@ impl InstanceKey {
     ///
     /// The first part that is not valid.
     pub fn check(&self) -> Result<(), InvalidInstanceName> {
-        let is_name =
+        let is_valid_name =
             |name: &str| (1..=MAX_APP_BYTES).contains(&name.len()) && !name.contains('\0');
-        if !is_name(&self.namespace) || !is_name(&self.app) {
+        if !is_valid_name(&self.namespace) || !is_valid_name(&self.app) {
             return Err(InvalidInstanceName::App);
         }
         if (1..=MAX_ID_BYTES).contains(&self.id.len()) {
@@ -168,11 +168,11 @@ pub fn parse_app<'a>(namespace: &str, actor_type: &'a str) -> Option<&'a str> {
 /// Returns the prefix of a namespace's workflow actor types. It is Dapr's, unless that would
 /// collide with the types of jobs, as in the namespace `job`.
 fn type_prefix(namespace: &str) -> String {
-    let start = format!("{RESERVED_TYPE_PREFIX}{namespace}.");
-    if start.starts_with(JOB_TYPE_PREFIX) {
+    let dapr_prefix = format!("{RESERVED_TYPE_PREFIX}{namespace}.");
+    if dapr_prefix.starts_with(JOB_TYPE_PREFIX) {
         format!("{RESERVED_TYPE_PREFIX}@{namespace}.")
     } else {
-        start
+        dapr_prefix
     }
 }
 

@@ -77,7 +77,7 @@ impl InstanceChange {
     }
 
     /// Whether the request terminates an instance with its children.
-    pub fn ends_tree(&self) -> bool {
+    pub fn terminates_tree(&self) -> bool {
         self.termination.is_some()
             || matches!(&self.operation, Some(InstanceOperation::Terminate(event)) if event.recurse)
     }

@@ -159,7 +159,7 @@ pub(crate) fn begin(
         .try_for_each(|id| recorder.launch(id))
         .and_then(|()| recorder.finish());
     for (id, details) in launched.map_err(|fault| Invalid.because(fault))? {
-        execution.resolve(scope, id, None, Some(details));
+        execution.resolve_task(scope, id, None, Some(details));
     }
     Ok(execution)
 }

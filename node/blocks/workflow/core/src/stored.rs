@@ -195,38 +195,38 @@ impl StoredInstance {
     }
 }
 
-/// Adds one row with the events after the `stored` ones. If none is stored, that row replaces all
-/// `rows`.
+/// Adds one row with the events after the `stored_events` ones. If none is stored, that row replaces all
+/// `row_count`.
 fn write_events(
     prefix: &str,
     events: &[HistoryEvent],
-    stored: &mut usize,
-    rows: &mut u64,
+    stored_events: &mut usize,
+    row_count: &mut u64,
     ops: &mut Vec<ActorOp>,
 ) {
     debug_assert!(
-        *stored <= events.len(),
+        *stored_events <= events.len(),
         "the stored events are a prefix of those in memory"
     );
 
-    let former_rows = *rows;
-    if *stored == 0 || (*rows >= MAX_EVENT_ROWS && *stored < events.len()) {
-        *stored = 0;
-        *rows = 0;
+    let former_rows = *row_count;
+    if *stored_events == 0 || (*row_count >= MAX_EVENT_ROWS && *stored_events < events.len()) {
+        *stored_events = 0;
+        *row_count = 0;
     }
 
-    if *stored < events.len() {
+    if *stored_events < events.len() {
         ops.push(upsert(
-            row_key(prefix, *rows),
+            row_key(prefix, *row_count),
             &EventList {
-                events: events[*stored..].to_vec(),
+                events: events[*stored_events..].to_vec(),
             },
             None,
         ));
-        *stored = events.len();
-        *rows += 1;
+        *stored_events = events.len();
+        *row_count += 1;
     }
-    ops.extend((*rows..former_rows).map(|number| delete(row_key(prefix, number))));
+    ops.extend((*row_count..former_rows).map(|number| delete(row_key(prefix, number))));
 }
 
 fn upsert(key: impl Into<String>, row: &impl Message, expires_at: Option<Timestamp>) -> ActorOp {

@@ -44,7 +44,7 @@ pub(crate) fn finish(
     scope: &mut InstanceScope,
     mut response: wire::WorkflowResponse,
 ) -> bool {
-    let Some((time, count)) = execution.turn.take() else {
+    let Some((time, events_given)) = execution.turn.take() else {
         return false;
     };
 
@@ -65,7 +65,11 @@ pub(crate) fn finish(
         return true;
     }
 
-    execution.consume(time, (version.encoded_len() > 0).then_some(version), count);
+    execution.move_inbox_to_history(
+        time,
+        (version.encoded_len() > 0).then_some(version),
+        events_given,
+    );
     if execution.meta.first_turn.is_none() {
         execution.meta.first_turn = Some(time.0);
         let due = from_wire(execution.start.scheduled_start_timestamp)
@@ -74,9 +78,9 @@ pub(crate) fn finish(
     }
     execution.refresh_status();
 
-    let length = execution.history.events().len();
+    let length_before_actions = execution.history.events().len();
     if let Err(fault) = apply_actions(execution, scope, response) {
-        execution.history.truncate(length);
+        execution.history.truncate(length_before_actions);
         execution.fail(scope, &fault);
     }
     true
@@ -95,7 +99,7 @@ fn apply_actions(
     } = response;
     let completion = take_completion(&mut actions);
 
-    let mut reserved = execution.inbox_bytes + custom_status.as_ref().map_or(0, String::len);
+    let mut reserved_bytes = execution.inbox_bytes + custom_status.as_ref().map_or(0, String::len);
     if let Some((id, completion)) = &completion {
         let status = completion.workflow_status();
         if !is_terminal(status) && status != Status::ContinuedAsNew {
@@ -111,11 +115,11 @@ fn apply_actions(
         )?;
         // The message to the parent is a second copy.
         let copies = 1 + usize::from(execution.start.parent_instance.is_some());
-        reserved += completion.encoded_len() * copies;
+        reserved_bytes += completion.encoded_len() * copies;
     }
 
     let time = execution.tick(scope.now);
-    let mut recorder = ActionRecorder::new(scope, &mut execution.history, time, reserved);
+    let mut recorder = ActionRecorder::new(scope, &mut execution.history, time, reserved_bytes);
     recorder.record_all(actions)?;
     let unreachable = recorder.finish()?;
     execution.meta.custom_status = custom_status;
@@ -148,7 +152,7 @@ fn apply_actions(
     }
 
     for (id, details) in unreachable {
-        execution.resolve(scope, id, None, Some(details));
+        execution.resolve_task(scope, id, None, Some(details));
     }
     Ok(())
 }

@@ -9,13 +9,13 @@ use callboard_proto::taskhub::{self as wire, WorkflowAction};
 pub(crate) fn take_completion(
     actions: &mut Vec<WorkflowAction>,
 ) -> Option<(i32, wire::CompleteWorkflowAction)> {
-    let ends = actions.extract_if(.., |action| {
+    let completions = actions.extract_if(.., |action| {
         matches!(
             action.workflow_action_type,
             Some(Action::CompleteWorkflow(_))
         )
     });
-    let first = ends.min_by_key(|action| action.id)?;
+    let first = completions.min_by_key(|action| action.id)?;
     let Some(Action::CompleteWorkflow(completion)) = first.workflow_action_type else {
         return None;
     };

@@ -167,12 +167,18 @@ pub async fn details(api: &WorkflowApi, request: GetWorkflow) -> Result<Workflow
     let description = api.workflows.describe(&key).await.map_err(api_error)?;
 
     let workers = api.workflows.workers().directory().borrow().clone();
-    let absence = |app: &str, since| {
+    let no_worker_since = |app: &str, since| {
         let absent_since = workers.absent_since(&key.namespace, app).unwrap_or(since);
         (!workers.has_workers(&key.namespace, app)).then_some(absent_since)
     };
-    let limit = |app: &str, name: &str| workers.activity_limit(&key.namespace, app, name);
-    let sentence = waiting::sentence(&key.app, &description.waits, absence, limit, clock::wall());
+    let activity_limit = |app: &str, name: &str| workers.activity_limit(&key.namespace, app, name);
+    let sentence = waiting::sentence(
+        &key.app,
+        &description.waits,
+        no_worker_since,
+        activity_limit,
+        clock::wall(),
+    );
 
     Ok(WorkflowDetails {
         is_blocked: sentence

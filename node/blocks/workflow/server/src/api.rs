@@ -21,7 +21,7 @@ use std::net::SocketAddr;
 
 use ::http::request::Parts;
 use ::http::{Extensions, Request};
-use callboard_handler::{DaprApi, DaprMethod, Handling, RequestPool, UnaryCall};
+use callboard_handler::{DaprApi, DaprMethod, HandlerFuture, RequestPool, UnaryCall};
 use callboard_http::body::Body;
 use callboard_http::grpc::frame;
 use callboard_telemetry::metrics::Metrics;
@@ -36,11 +36,11 @@ impl DaprApi for WorkflowApi {
     type Route = WorkflowRoute;
     type Method = WorkflowRpc;
 
-    fn serve_http(&self, route: WorkflowRoute, request: Request<Body>) -> Handling<'_> {
+    fn serve_http(&self, route: WorkflowRoute, request: Request<Body>) -> HandlerFuture<'_> {
         Box::pin(http::handle(self, route, request))
     }
 
-    fn serve_grpc<'a>(&'a self, method: WorkflowRpc, call: UnaryCall<'a>) -> Handling<'a> {
+    fn serve_grpc<'a>(&'a self, method: WorkflowRpc, call: UnaryCall<'a>) -> HandlerFuture<'a> {
         grpc::dispatch(self, method, call)
     }
 

@@ -226,12 +226,12 @@ impl InstanceClient {
         insistence: Insistence,
     ) -> Result<Vec<Vec<TreeMember>>, Error> {
         let mut levels = Vec::new();
-        let mut next = vec![(root.clone(), None::<String>)];
-        let mut size = 0;
+        let mut next_level = vec![(root.clone(), None::<String>)];
+        let mut descendants = 0;
 
-        while !next.is_empty() {
+        while !next_level.is_empty() {
             let mut level = Vec::new();
-            for chunk in std::mem::take(&mut next).chunks(MAX_CONCURRENT_VISITS) {
+            for chunk in std::mem::take(&mut next_level).chunks(MAX_CONCURRENT_VISITS) {
                 let reads: Vec<_> = chunk.iter().map(|(key, _)| self.rows(key)).collect();
                 for (rows, (key, parent_execution)) in
                     join_all(reads).await.into_iter().zip(chunk.iter().cloned())
@@ -261,11 +261,11 @@ impl InstanceClient {
                     for child in execution.children() {
                         let child = InstanceKey::new(root.namespace.clone(), child.app, child.id);
                         if child.check().is_ok() {
-                            next.push((child, Some(execution_id.clone())));
+                            next_level.push((child, Some(execution_id.clone())));
                         }
-                        size += 1;
+                        descendants += 1;
                     }
-                    if size > MAX_TREE_SIZE {
+                    if descendants > MAX_TREE_SIZE {
                         let reason = format!(
                             "'{}' has more than {MAX_TREE_SIZE} descendants: purge its children \
                              first",
@@ -337,12 +337,12 @@ async fn retain_purgeable(
         let parents = levels[depth - 1]
             .iter()
             .map(|parent| (parent.execution_id.clone(), parent.key.app.clone()));
-        let apps: BTreeMap<_, _> = parents.collect();
+        let app_by_execution: BTreeMap<_, _> = parents.collect();
         for child in std::mem::take(&mut levels[depth]) {
             let Some(app) = child
                 .parent_execution
                 .as_ref()
-                .and_then(|parent| apps.get(parent))
+                .and_then(|parent| app_by_execution.get(parent))
             else {
                 continue;
             };

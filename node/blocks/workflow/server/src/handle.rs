@@ -45,7 +45,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 pub struct Workflows {
     context: Arc<WorkflowContext>,
     search: InstanceSearch,
-    live: Arc<LiveResources>,
+    resources: Arc<LiveResources>,
     precondition: Option<InstancePrecondition>,
     is_operator: bool,
 }
@@ -56,7 +56,7 @@ impl Workflows {
         actors: Actors,
         workers: Workers,
         queries: NodeQueryClient,
-        live: Arc<LiveResources>,
+        resources: Arc<LiveResources>,
         telemetry: Arc<InstanceTelemetry>,
         tasks: Tasks,
     ) -> Self {
@@ -86,7 +86,7 @@ impl Workflows {
         Self {
             context,
             search,
-            live,
+            resources,
             precondition: None,
             is_operator: false,
         }
@@ -313,7 +313,7 @@ impl Workflows {
         reach: TreeReach,
         insistence: Insistence,
     ) -> Result<u32, Error> {
-        let purge = self.request(InstanceOperation::Purge(reach.into()), insistence);
+        let purge = self.build_change(InstanceOperation::Purge(reach.into()), insistence);
         match reach {
             TreeReach::Alone => self.context.client.change(key, purge).await.map(|()| 1),
             TreeReach::Recursive => {
@@ -414,14 +414,20 @@ impl Workflows {
         operation: InstanceOperation,
         insistence: Insistence,
     ) -> Result<(), Error> {
-        let mut change = self.request(operation, insistence);
+        let mut change = self.build_change(operation, insistence);
         let is_local_app = key.workflow_app() == *self.context.telemetry.app();
-        change.retention =
-            is_local_app.then(|| self.live.current().configuration.workflow.retention.into());
+        change.retention = is_local_app.then(|| {
+            self.resources
+                .current()
+                .configuration
+                .workflow
+                .retention
+                .into()
+        });
         self.context.client.change(key, change).await
     }
 
-    fn request(&self, operation: InstanceOperation, insistence: Insistence) -> InstanceChange {
+    fn build_change(&self, operation: InstanceOperation, insistence: Insistence) -> InstanceChange {
         InstanceChange {
             insistence: insistence.into(),
             precondition: self.precondition.clone(),

@@ -50,10 +50,10 @@ impl<K: Ord, const WIDTH: usize> KeyedLanes<K, WIDTH> {
     ) -> F::Output {
         let permit = self.lane(key).acquire_owned().await;
         let mut work = pin!(work());
-        let early = tokio::time::timeout(max_hold, &mut work).await;
+        let in_time = tokio::time::timeout(max_hold, &mut work).await;
         drop(permit);
 
-        match early {
+        match in_time {
             Ok(output) => output,
             Err(_) => work.await,
         }

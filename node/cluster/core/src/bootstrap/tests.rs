@@ -31,18 +31,21 @@ fn the_lowest_node_proposes_when_all_are_up() {
         node(1, BootstrapPromise::Free),
         node(3, BootstrapPromise::Free),
     );
-    assert_eq!(low.next(), BootstrapStep::Poll(MissingNodes::Nodes(2)));
+    assert_eq!(low.next_step(), BootstrapStep::Poll(MissingNodes::Nodes(2)));
     low.on_response(BootstrapPromise::Free, word(2, 3, BootstrapPromise::Free));
-    assert_eq!(low.next(), BootstrapStep::Poll(MissingNodes::Nodes(1)));
+    assert_eq!(low.next_step(), BootstrapStep::Poll(MissingNodes::Nodes(1)));
     low.on_response(BootstrapPromise::Free, word(3, 3, BootstrapPromise::Free));
-    assert_eq!(low.next(), BootstrapStep::Propose);
+    assert_eq!(low.next_step(), BootstrapStep::Propose);
     for other in [1, 2] {
         high.on_response(
             BootstrapPromise::Free,
             word(other, 3, BootstrapPromise::Free),
         );
     }
-    assert_eq!(high.next(), BootstrapStep::Poll(MissingNodes::Proposal));
+    assert_eq!(
+        high.next_step(),
+        BootstrapStep::Poll(MissingNodes::Proposal)
+    );
 }
 
 #[test]
@@ -50,7 +53,7 @@ fn a_node_that_expects_another_number_is_not_counted_and_grants_nothing() {
     let mut one = node(1, BootstrapPromise::Free);
     one.on_response(BootstrapPromise::Free, word(2, 3, BootstrapPromise::Free));
     one.on_response(BootstrapPromise::Free, word(3, 5, BootstrapPromise::Free));
-    assert_eq!(one.next(), BootstrapStep::Poll(MissingNodes::Nodes(1)));
+    assert_eq!(one.next_step(), BootstrapStep::Poll(MissingNodes::Nodes(1)));
     one.on_request(word(3, 5, granted(9, 3)));
     assert_eq!(one.promise(), BootstrapPromise::Free);
 }
@@ -62,9 +65,12 @@ fn the_cluster_is_formed_with_the_last_grant_and_not_before() {
     let own = one.promise();
     one.on_response(own, word(2, 3, granted(7, 1)));
     one.on_response(own, word(2, 3, granted(7, 1)));
-    assert_eq!(one.next(), BootstrapStep::Poll(MissingNodes::Grants(1)));
+    assert_eq!(
+        one.next_step(),
+        BootstrapStep::Poll(MissingNodes::Grants(1))
+    );
     one.on_response(own, word(3, 3, granted(7, 1)));
-    assert_eq!(one.next(), BootstrapStep::Form(CLUSTER));
+    assert_eq!(one.next_step(), BootstrapStep::Form(CLUSTER));
 }
 
 #[test]
@@ -92,11 +98,14 @@ fn a_node_that_has_granted_a_proposal_joins_no_other_cluster() {
         word(5, 3, BootstrapPromise::Member(ClusterId(8))),
     );
     assert_eq!(
-        one.next(),
+        one.next_step(),
         BootstrapStep::Poll(MissingNodes::Proposer(NodeId(1)))
     );
     one.on_response(one.promise(), word(3, 3, BootstrapPromise::Member(CLUSTER)));
-    assert_eq!(one.next(), BootstrapStep::Join(BTreeSet::from([NodeId(3)])));
+    assert_eq!(
+        one.next_step(),
+        BootstrapStep::Join(BTreeSet::from([NodeId(3)]))
+    );
 }
 
 #[test]
@@ -221,7 +230,7 @@ impl FormingNodes {
         let Some(node) = &mut self.nodes[at] else {
             return;
         };
-        match node.next() {
+        match node.next_step() {
             BootstrapStep::Poll(_) => {}
             BootstrapStep::Propose => self.propose(at),
             BootstrapStep::Form(cluster) => {

@@ -79,7 +79,7 @@ impl FlowNetwork {
     }
 
     /// Returns the number of units that flow through an arc.
-    pub fn used(&self, arc: ArcId) -> u32 {
+    pub fn units_through(&self, arc: ArcId) -> u32 {
         self.arcs[(arc.0 ^ 1) as usize].residual
     }
 
@@ -101,8 +101,8 @@ impl FlowNetwork {
         let mut heap = BinaryHeap::from([Reverse((0, source))]);
         distance[source] = 0;
 
-        while let Some(Reverse((reached, vertex))) = heap.pop() {
-            if reached > distance[vertex] {
+        while let Some(Reverse((vertex_distance, vertex))) = heap.pop() {
+            if vertex_distance > distance[vertex] {
                 continue;
             }
             if vertex == sink {
@@ -116,7 +116,7 @@ impl FlowNetwork {
                     continue;
                 }
                 let new_distance =
-                    reached + arc.price + self.potential[vertex] - self.potential[to];
+                    vertex_distance + arc.price + self.potential[vertex] - self.potential[to];
                 if new_distance < distance[to] {
                     distance[to] = new_distance;
                     heap.push(Reverse((new_distance, to)));
@@ -136,12 +136,12 @@ impl FlowNetwork {
 
     /// Fills the paths of reduced price zero, depth first, one after the other.
     fn send_along_cheapest(&mut self, source: usize, sink: usize, units: u32) -> u32 {
-        let mut next = vec![0; self.outgoing.len()];
+        let mut next_arc = vec![0; self.outgoing.len()];
         let mut on_path = vec![false; self.outgoing.len()];
         let mut sent = 0;
 
         while sent < units {
-            let Some(path) = self.find_path(source, sink, &mut next, &mut on_path) else {
+            let Some(path) = self.find_path(source, sink, &mut next_arc, &mut on_path) else {
                 break;
             };
 
@@ -160,13 +160,13 @@ impl FlowNetwork {
         sent
     }
 
-    /// Finds a path of reduced price zero from source to sink. `next` remembers which arcs of a
+    /// Finds a path of reduced price zero from source to sink. `next_arc` remembers which arcs of a
     /// vertex do not lead to the sink.
     fn find_path(
         &self,
         source: usize,
         sink: usize,
-        next: &mut [usize],
+        next_arc: &mut [usize],
         on_path: &mut [bool],
     ) -> Option<Vec<u32>> {
         on_path.fill(false);
@@ -175,12 +175,12 @@ impl FlowNetwork {
         let mut path: Vec<u32> = Vec::new();
         let mut current = source;
         while current != sink {
-            let Some(&id) = self.outgoing[current].get(next[current]) else {
+            let Some(&id) = self.outgoing[current].get(next_arc[current]) else {
                 // A dead end: go back, and skip the arc that led here.
                 let last = path.pop()?;
                 on_path[current] = false;
                 current = self.arcs[(last ^ 1) as usize].to as usize;
-                next[current] += 1;
+                next_arc[current] += 1;
                 continue;
             };
 
@@ -193,7 +193,7 @@ impl FlowNetwork {
                 on_path[to] = true;
                 current = to;
             } else {
-                next[current] += 1;
+                next_arc[current] += 1;
             }
         }
         Some(path)
@@ -214,7 +214,10 @@ mod tests {
         flow.add_arc(1, 3, 9, 0);
         flow.add_arc(2, 3, 9, 0);
         assert_eq!(flow.send(0, 3, 4), 4);
-        assert_eq!((flow.used(cheap), flow.used(dear)), (2, 2));
+        assert_eq!(
+            (flow.units_through(cheap), flow.units_through(dear)),
+            (2, 2)
+        );
     }
 
     #[test]
@@ -230,7 +233,7 @@ mod tests {
             flow.add_arc(1, 3, 1, 5),
         ];
         assert_eq!(flow.send(0, 3, 2), 2);
-        assert_eq!(arcs.map(|arc| flow.used(arc)), [1, 0, 1, 1, 1]);
+        assert_eq!(arcs.map(|arc| flow.units_through(arc)), [1, 0, 1, 1, 1]);
     }
 
     #[test]
@@ -279,7 +282,7 @@ mod tests {
                 flow.add_arc(rows + column, sink, room, 0);
             }
             let sent = flow.send(source, sink, rows as u32);
-            let paid: i64 = arcs.iter().map(|&(arc, price)| i64::from(flow.used(arc)) * price).sum();
+            let paid: i64 = arcs.iter().map(|&(arc, price)| i64::from(flow.units_through(arc)) * price).sum();
             match brute(&prices, &mut room.clone(), 0) {
                 Some(best) => prop_assert_eq!((sent as usize, paid), (rows, best)),
                 None => prop_assert_eq!(sent, room.iter().sum::<u32>()),

@@ -238,7 +238,7 @@ impl ClusterShape {
         })
     }
 
-    fn weights(&self) -> Vec<(usize, u32)> {
+    fn zones_and_weights(&self) -> Vec<(usize, u32)> {
         self.candidates
             .iter()
             .map(|candidate| (candidate.zone, candidate.weight))
@@ -247,15 +247,15 @@ impl ClusterShape {
 
     /// Chooses the candidates that hold each row.
     fn assign_seats(&self, rows: &[RowPreferences]) -> Vec<Vec<usize>> {
-        let shares = shares::replicas(&self.weights(), self.partitions, self.replicas);
+        let shares = shares::replicas(&self.zones_and_weights(), self.partitions, self.replicas);
         let (mut flow, source, sink, nodes) = self.build_network(&shares.bands);
 
         let mut row_arcs: Vec<Vec<(usize, ArcId)>> = Vec::with_capacity(rows.len());
         for preferences in rows {
             let row = flow.add_vertex();
             flow.add_arc(source, row, self.replicas, 0);
-            let mut zone_vertices = Vec::with_capacity(shares.seats.len());
-            for &seats in shares.seats.values() {
+            let mut zone_vertices = Vec::with_capacity(shares.max_zone_seats.len());
+            for &seats in shares.max_zone_seats.values() {
                 let zone_vertex = flow.add_vertex();
                 flow.add_arc(row, zone_vertex, seats, 0);
                 zone_vertices.push(zone_vertex);
@@ -284,20 +284,20 @@ impl ClusterShape {
             "every zone has its seats, and every node room for all rows"
         );
 
-        let used = |arcs: Vec<(usize, ArcId)>| {
+        let chosen_candidates = |arcs: Vec<(usize, ArcId)>| {
             arcs.into_iter()
-                .filter(|(_, arc)| flow.used(*arc) > 0)
+                .filter(|(_, arc)| flow.units_through(*arc) > 0)
                 .map(|(candidate, _)| candidate)
         };
         row_arcs
             .into_iter()
-            .map(|arcs| used(arcs).collect())
+            .map(|arcs| chosen_candidates(arcs).collect())
             .collect()
     }
 
     /// Chooses the preferred leader of each row, among its seats.
     fn assign_leaders(&self, rows: &[RowPreferences], seats: &[Vec<usize>]) -> Vec<usize> {
-        let bands = shares::leaders(&self.weights(), self.partitions);
+        let bands = shares::leaders(&self.zones_and_weights(), self.partitions);
         let (mut flow, source, sink, nodes) = self.build_network(&bands);
 
         let mut row_arcs: Vec<Vec<(usize, ArcId)>> = Vec::with_capacity(rows.len());
@@ -329,14 +329,14 @@ impl ClusterShape {
             "every row has a seat, and every node room for all rows"
         );
 
-        let used = |arcs: &Vec<(usize, ArcId)>| {
+        let chosen_candidate = |arcs: &Vec<(usize, ArcId)>| {
             arcs.iter()
-                .find(|(_, arc)| flow.used(*arc) > 0)
+                .find(|(_, arc)| flow.units_through(*arc) > 0)
                 .map(|&(candidate, _)| candidate)
         };
         row_arcs
             .iter()
-            .map(|arcs| used(arcs).expect("each row sent its unit"))
+            .map(|arcs| chosen_candidate(arcs).expect("each row sent its unit"))
             .collect()
     }
 
@@ -362,7 +362,7 @@ impl ClusterShape {
             } else {
                 band.low
             };
-            let steps = [
+            let price_tiers = [
                 (low, 0),
                 (band.share_floor, unfair + uneven),
                 (band.share_ceil, unfair + 2 * uneven),
@@ -370,10 +370,10 @@ impl ClusterShape {
                 (self.partitions.max(band.high), 2 * unfair + 3 * uneven),
             ];
 
-            let mut from = 0;
-            for (to, price) in steps {
-                flow.add_arc(vertex, sink, to - from, price);
-                from = to;
+            let mut tier_start = 0;
+            for (tier_end, price) in price_tiers {
+                flow.add_arc(vertex, sink, tier_end - tier_start, price);
+                tier_start = tier_end;
             }
             nodes.push(vertex);
         }
@@ -382,14 +382,19 @@ impl ClusterShape {
     }
 
     /// Returns the price of a seat on this node, including the price of moving it there.
-    fn seat_price(&self, candidate: usize, present: bool) -> i64 {
-        let unfit = match (self.candidates[candidate].standing, present) {
+    fn seat_price(&self, candidate: usize, is_already_there: bool) -> i64 {
+        let unfit = match (self.candidates[candidate].standing, is_already_there) {
             (NodeStanding::Live, _) | (NodeStanding::Stopping | NodeStanding::Down, true) => 0,
             (NodeStanding::Stopping | NodeStanding::Down, false)
             | (NodeStanding::Lost, _)
             | (NodeStanding::Out, _) => self.prices.unfit,
         };
-        unfit + if present { 0 } else { self.prices.moved }
+        unfit
+            + if is_already_there {
+                0
+            } else {
+                self.prices.moved
+            }
     }
 
     /// Builds a row by choosing the voters among its seats.

@@ -41,49 +41,52 @@ pub struct SeatShares {
     /// The band of each node.
     pub bands: Vec<SeatBand>,
     /// The maximum number of seats that each zone may have in a row.
-    pub seats: BTreeMap<usize, u32>,
+    pub max_zone_seats: BTreeMap<usize, u32>,
 }
 
 /// Computes the shares for `rows` rows with `per_row` seats each. A node is (zone, weight).
 pub fn replicas(nodes: &[(usize, u32)], rows: u32, per_row: u32) -> SeatShares {
     let zones = group_by_zone(nodes);
-    let seats = seats_per_zone(&zones, per_row);
-    let limits: Vec<_> = zones
+    let max_zone_seats = seats_per_zone(&zones, per_row);
+    let parts: Vec<_> = zones
         .iter()
         .map(|(zone, members)| WeightedPart {
             weight: total_weight(nodes, members),
-            limit: seats[zone] * rows,
+            limit: max_zone_seats[zone] * rows,
         })
         .collect();
 
     let mut bands = vec![ExactFraction::whole(0).band(); nodes.len()];
-    let divided = divide(ExactFraction::whole(rows * per_row), &limits);
-    for (members, zone_share) in zones.values().zip(divided) {
-        let limits: Vec<_> = members
+    let zone_shares = divide(ExactFraction::whole(rows * per_row), &parts);
+    for (members, zone_share) in zones.values().zip(zone_shares) {
+        let parts: Vec<_> = members
             .iter()
             .map(|&node| WeightedPart {
                 weight: nodes[node].1,
                 limit: rows,
             })
             .collect();
-        for (&node, share) in members.iter().zip(divide(zone_share, &limits)) {
+        for (&node, share) in members.iter().zip(divide(zone_share, &parts)) {
             bands[node] = share.band();
         }
     }
 
-    SeatShares { bands, seats }
+    SeatShares {
+        bands,
+        max_zone_seats,
+    }
 }
 
 /// Computes the shares of the leaders of `rows` rows; zones do not matter.
 pub fn leaders(nodes: &[(usize, u32)], rows: u32) -> Vec<SeatBand> {
-    let limits: Vec<_> = nodes
+    let parts: Vec<_> = nodes
         .iter()
         .map(|&(_, weight)| WeightedPart {
             weight,
             limit: rows,
         })
         .collect();
-    divide(ExactFraction::whole(rows), &limits)
+    divide(ExactFraction::whole(rows), &parts)
         .into_iter()
         .map(ExactFraction::band)
         .collect()
@@ -128,23 +131,23 @@ fn divide(total: ExactFraction, parts: &[WeightedPart]) -> Vec<ExactFraction> {
     let mut shares = vec![None; parts.len()];
     let mut remaining = total;
     loop {
-        let open = || (0..parts.len()).filter(|&part| shares[part].is_none());
-        let weight: u32 = open().map(|part| parts[part].weight).sum();
-        let full: Vec<_> = open()
+        let unassigned = || (0..parts.len()).filter(|&part| shares[part].is_none());
+        let weight: u32 = unassigned().map(|part| parts[part].weight).sum();
+        let over_limit: Vec<_> = unassigned()
             .filter(|&part| {
                 remaining
                     .times(parts[part].weight, weight)
                     .exceeds(parts[part].limit)
             })
             .collect();
-        if full.is_empty() {
+        if over_limit.is_empty() {
             let share = |(part, share): (usize, Option<ExactFraction>)| {
                 share.unwrap_or(remaining.times(parts[part].weight, weight))
             };
             return shares.into_iter().enumerate().map(share).collect();
         }
 
-        for part in full {
+        for part in over_limit {
             shares[part] = Some(ExactFraction::whole(parts[part].limit));
             remaining = remaining.saturating_sub(parts[part].limit);
         }
@@ -239,7 +242,10 @@ mod tests {
         let mut nodes = vec![(0, 1), (1, 1)];
         nodes.extend([(2, 1); 8]);
         let shares = replicas(&nodes, 16, 3);
-        assert_eq!(shares.seats, BTreeMap::from([(0, 1), (1, 1), (2, 1)]));
+        assert_eq!(
+            shares.max_zone_seats,
+            BTreeMap::from([(0, 1), (1, 1), (2, 1)])
+        );
         assert_eq!(edges(&shares.bands)[..3], [(14, 18), (14, 18), (1, 3)]);
     }
 
@@ -252,7 +258,7 @@ mod tests {
                 .flat_map(|(zone, &count)| vec![(zone, 1); count])
                 .collect();
             replicas(&nodes, 4, per_row)
-                .seats
+                .max_zone_seats
                 .into_values()
                 .collect::<Vec<_>>()
         };

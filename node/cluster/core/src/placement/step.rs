@@ -105,9 +105,9 @@ pub enum StepDecision {
 #[derive(Debug, Clone, Copy)]
 pub struct CatchUpLimits<'a> {
     /// The liveness of the nodes.
-    pub nodes: &'a LivenessTracker,
+    pub liveness: &'a LivenessTracker,
     /// The maximum lag, in entries, of a member that counts as caught up.
-    pub caught_up: u64,
+    pub max_lag: u64,
     /// The time of the decision. A node must have been responsive for a while before it is
     /// preferred as leader.
     pub now: Instant,
@@ -115,7 +115,10 @@ pub struct CatchUpLimits<'a> {
 
 /// Returns the next step that moves `group` towards `row`.
 pub fn next(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) -> StepDecision {
-    let Some(leader) = group.leader.filter(|leader| limits.nodes.is_live(*leader)) else {
+    let Some(leader) = group
+        .leader
+        .filter(|leader| limits.liveness.is_live(*leader))
+    else {
         return StepDecision::Blocked;
     };
 
@@ -130,7 +133,7 @@ pub fn next(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) -
     } else if let Some(incoming) = &group.incoming {
         planner.finish_joint(incoming)
     } else {
-        planner.plan_uniform()
+        planner.plan_non_joint()
     }
 }
 
@@ -139,7 +142,7 @@ pub fn next(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) -
 fn catching_up(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) -> Vec<NodeId> {
     if !group
         .leader
-        .is_some_and(|leader| limits.nodes.is_live(leader))
+        .is_some_and(|leader| limits.liveness.is_live(leader))
     {
         return Vec::new();
     }
@@ -152,28 +155,24 @@ fn catching_up(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>
     }
 
     learners.retain(|node| row.role(*node).is_some());
-    learners.retain(|node| limits.nodes.is_live(*node) && !limits.has_caught_up(group, *node));
+    learners.retain(|node| limits.liveness.is_live(*node) && !limits.has_caught_up(group, *node));
     learners
 }
 
 impl CatchUpLimits<'_> {
     fn has_caught_up(&self, group: &ObservedGroup, node: NodeId) -> bool {
-        group.leader == Some(node)
-            || group
-                .lag
-                .get(&node)
-                .is_some_and(|lag| *lag <= self.caught_up)
+        group.leader == Some(node) || group.lag.get(&node).is_some_and(|lag| *lag <= self.max_lag)
     }
 
     /// Whether the node can vote immediately.
     fn is_ready(&self, group: &ObservedGroup, node: NodeId) -> bool {
-        self.nodes.is_live(node) && self.has_caught_up(group, node)
+        self.liveness.is_live(node) && self.has_caught_up(group, node)
     }
 
     fn has_majority(&self, voters: &[NodeId]) -> bool {
         let live = voters
             .iter()
-            .filter(|voter| self.nodes.is_live(**voter))
+            .filter(|voter| self.liveness.is_live(**voter))
             .count();
         2 * live > voters.len()
     }
@@ -200,7 +199,7 @@ impl StepPlanner<'_> {
 
     /// Chooses the step for a membership that is not joint: voters first, then removals, then
     /// additions.
-    fn plan_uniform(&self) -> StepDecision {
+    fn plan_non_joint(&self) -> StepDecision {
         self.change_voters()
             .or_else(|| self.remove_surplus())
             .or_else(|| self.add_learner())
@@ -266,7 +265,7 @@ impl StepPlanner<'_> {
         // They are removed from the front: unresponsive ones first, the leader last.
         surplus.sort_by_key(|node| {
             (
-                self.limits.nodes.is_live(*node),
+                self.limits.liveness.is_live(*node),
                 *node == self.leader,
                 *node,
             )
@@ -292,8 +291,8 @@ impl StepPlanner<'_> {
         voters.sort_unstable();
         let mut before = self.group.voters.clone();
         before.sort_unstable();
-        let possible = self.limits.has_majority(&before) && self.limits.has_majority(&voters);
-        (voters != before && !voters.len().is_multiple_of(2) && possible).then_some(voters)
+        let keeps_majority = self.limits.has_majority(&before) && self.limits.has_majority(&voters);
+        (voters != before && !voters.len().is_multiple_of(2) && keeps_majority).then_some(voters)
     }
 
     /// Removes a learner that the row does not name, and then its replica.
@@ -328,7 +327,7 @@ impl StepPlanner<'_> {
         let planned = self.row.replicas.iter().map(|replica| replica.node);
         planned
             .filter(|node| !is_member(node))
-            .find(|node| self.limits.nodes.is_live(*node))
+            .find(|node| self.limits.liveness.is_live(*node))
             .map(PlacementStep::AddLearner)
     }
 
@@ -349,7 +348,7 @@ impl StepPlanner<'_> {
         }
 
         let preferred = self.row.leader;
-        let settled = self.limits.nodes.is_settled(preferred, self.limits.now);
+        let settled = self.limits.liveness.is_settled(preferred, self.limits.now);
         let can_lead = self.limits.is_ready(self.group, preferred) && settled;
         if preferred != self.leader && can_lead {
             StepDecision::Prefer(preferred)

@@ -324,8 +324,8 @@ impl PlacedCluster {
     fn control(&mut self) {
         self.propose();
         let limits = CatchUpLimits {
-            nodes: &self.liveness,
-            caught_up: CAUGHT_UP,
+            liveness: &self.liveness,
+            max_lag: CAUGHT_UP,
             now: Instant(self.now * 1_000_000),
         };
         for (partition, sim) in &mut self.groups {

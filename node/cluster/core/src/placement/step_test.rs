@@ -85,8 +85,8 @@ fn next_with(wanted: &str, group: &ObservedGroup, silent: &str) -> StepDecision 
         &row(wanted),
         group,
         CatchUpLimits {
-            nodes: &without(silent),
-            caught_up: 256,
+            liveness: &without(silent),
+            max_lag: 256,
             now: Instant(1),
         },
     )
@@ -387,8 +387,8 @@ fn a_node_that_has_just_come_back_is_not_preferred_yet() {
     liveness.observe(Instant(1_000_000), nodes("abc"), |_| true);
     let at = |second: u64| {
         let limits = CatchUpLimits {
-            nodes: &liveness,
-            caught_up: 0,
+            liveness: &liveness,
+            max_lag: 0,
             now: Instant(second * 1_000_000),
         };
         step::next(&row("BAC"), &group('a', "abc", ""), limits)

@@ -22,9 +22,9 @@ use callboard_cluster_core::view::{ViewApp, ViewRole};
 use callboard_types::{ClusterId, Epoch, NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 
-const ME: &str = "me";
-const OWNED: &str = "own";
-const TYPE: &str = "t/";
+const ME_KEY: &str = "me";
+const OWNED_KEY: &str = "own";
+const TYPE_KEY_PREFIX: &str = "t/";
 
 /// The maximum number of hosted types of one node.
 pub const MAX_TYPES: usize = 1_000;
@@ -34,7 +34,7 @@ pub const MAX_TYPES_BYTES: usize = 64 << 10;
 const MAX_TYPE_NAME_BYTES: usize = 1_024;
 /// The maximum length of a name, address or zone, in bytes. A longer one is truncated, so that `me`
 /// fits into a datagram even when each character needs escaping.
-const MAX_TEXT: usize = 512;
+const MAX_TEXT_BYTES: usize = 512;
 /// The maximum number of addresses of one node.
 const MAX_ADDRESSES: usize = 8;
 /// The maximum number of partitions of a cluster.
@@ -154,7 +154,7 @@ pub struct EncodedKeys {
 
 /// The JSON value of the key `me`.
 #[derive(Serialize, Deserialize)]
-struct OwnAnnouncement {
+struct AnnouncementJson {
     name: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     zone: String,
@@ -216,7 +216,7 @@ impl NodeAnnouncement {
             ViewRole::Storage => RoleText::Storage,
             ViewRole::Gateway => RoleText::Gateway,
         };
-        let me = OwnAnnouncement {
+        let me = AnnouncementJson {
             name: truncate(&self.name),
             zone: truncate(&self.zone),
             role,
@@ -250,7 +250,7 @@ impl NodeAnnouncement {
 
         let mut keys = GossipKeys::new();
         keys.insert(
-            ME.to_owned(),
+            ME_KEY.to_owned(),
             serde_json::to_string(&me).unwrap_or_default(),
         );
 
@@ -262,22 +262,22 @@ impl NodeAnnouncement {
             .collect();
         let mut omitted = self.owned.len() - owned.len();
         if !owned.is_empty() {
-            keys.insert(OWNED.to_owned(), owned.join(" "));
+            keys.insert(OWNED_KEY.to_owned(), owned.join(" "));
         }
 
-        let mut types = 0;
-        let mut bytes = 0;
+        let mut type_count = 0;
+        let mut name_bytes = 0;
         for (name, digest) in &self.types {
             if name.len() > MAX_TYPE_NAME_BYTES
-                || types == MAX_TYPES
-                || bytes + name.len() > MAX_TYPES_BYTES
+                || type_count == MAX_TYPES
+                || name_bytes + name.len() > MAX_TYPES_BYTES
             {
                 omitted += 1;
                 continue;
             }
-            types += 1;
-            bytes += name.len();
-            keys.insert(format!("{TYPE}{name}"), format!("{digest:x}"));
+            type_count += 1;
+            name_bytes += name.len();
+            keys.insert(format!("{TYPE_KEY_PREFIX}{name}"), format!("{digest:x}"));
         }
 
         EncodedKeys { keys, omitted }
@@ -290,15 +290,15 @@ impl NodeAnnouncement {
         let mut owned = BTreeMap::new();
         let mut types = BTreeMap::new();
         for (key, value) in keys {
-            if let Some(name) = key.strip_prefix(TYPE) {
+            if let Some(name) = key.strip_prefix(TYPE_KEY_PREFIX) {
                 if types.len() < MAX_TYPES
                     && let Ok(digest) = u64::from_str_radix(value, 16)
                 {
                     types.insert(name.into(), digest);
                 }
-            } else if key == ME {
-                me = serde_json::from_str::<OwnAnnouncement>(value).ok();
-            } else if key == OWNED {
+            } else if key == ME_KEY {
+                me = serde_json::from_str::<AnnouncementJson>(value).ok();
+            } else if key == OWNED_KEY {
                 owned = value
                     .split(' ')
                     .take(MAX_PARTITIONS)
@@ -373,7 +373,7 @@ fn parse_ownership(text: &str) -> Option<(PartitionId, Epoch)> {
 }
 
 fn truncate(text: &str) -> String {
-    text[..text.floor_char_boundary(MAX_TEXT)].to_owned()
+    text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned()
 }
 
 #[cfg(test)]

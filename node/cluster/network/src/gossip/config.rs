@@ -31,7 +31,7 @@ pub struct MembershipConfig {
     pub foreign: ForeignContacts,
     /// The links that carry gossip where UDP is blocked.
     pub links: Option<PeerReach>,
-    pub(super) hearing: Arc<Mutex<UdpReachability>>,
+    pub(super) udp_reachability: Arc<Mutex<UdpReachability>>,
     pub(super) registered: RegisteredNodes,
     pub(crate) tuning: GossipTuning,
 }
@@ -53,7 +53,7 @@ impl MembershipConfig {
             keys,
             foreign: ForeignContacts::default(),
             links: None,
-            hearing: Arc::default(),
+            udp_reachability: Arc::default(),
             registered: RegisteredNodes::default(),
             tuning: GossipTuning::default(),
         }
@@ -73,7 +73,7 @@ pub(crate) struct GossipTuning {
     /// The longest heartbeat interval that counts towards the mean.
     pub max_interval: Duration,
     /// A dead node is forgotten after this time. After half of it, gossip stops mentioning it.
-    pub forget_dead: Duration,
+    pub forget_dead_after: Duration,
     /// Changes of this node's announcement within this time are sent together.
     pub coalesce: Duration,
     /// How often host names among the seeds are resolved again.
@@ -88,7 +88,7 @@ impl Default for GossipTuning {
             initial_interval: Duration::from_millis(400),
             window: 100,
             max_interval: Duration::from_secs(2),
-            forget_dead: Duration::from_secs(15 * 60),
+            forget_dead_after: Duration::from_secs(15 * 60),
             coalesce: Duration::from_millis(50),
             resolve_interval: Duration::from_secs(3),
         }

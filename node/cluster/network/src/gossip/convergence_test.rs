@@ -379,7 +379,7 @@ async fn after_a_long_partition_the_nodes_find_each_other_through_a_seed() {
             1,
             address(node),
         );
-        config.tuning.forget_dead = Duration::from_secs(5);
+        config.tuning.forget_dead_after = Duration::from_secs(5);
         network.start_with(config, announcement(node))
     };
     let nodes: Vec<_> = (1..=4).map(start).collect();

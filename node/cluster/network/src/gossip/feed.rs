@@ -45,7 +45,7 @@ impl GossipHandle {
         call: wire::MembersFollow,
     ) -> Result<wire::MembersUpdate, PeerFailure> {
         let inner = &self.inner;
-        if inner.leave.is_cancelled() {
+        if inner.leave_requested.is_cancelled() {
             return Err(PeerFailure::busy("this node leaves"));
         }
 
@@ -157,7 +157,7 @@ fn changes_after(members: &GossipMembers, after: u64) -> (Vec<wire::Member>, u64
 }
 
 /// Whether the update is a full page, so that more members may follow immediately.
-pub(super) fn is_full(update: &wire::MembersUpdate) -> bool {
+pub(super) fn is_full_page(update: &wire::MembersUpdate) -> bool {
     update.encoded_len() > PAGE_BYTES
 }
 

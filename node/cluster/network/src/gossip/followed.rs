@@ -78,9 +78,9 @@ impl FollowedMembers {
             .all
             .values_mut()
             .filter_map(|member| member.dead_from.as_mut())
-            .filter(|from| now < **from);
-        for from in deadlines {
-            *from = now.saturating_add(HOME_FAILOVER_GRACE);
+            .filter(|dead_from| now < **dead_from);
+        for dead_from in deadlines {
+            *dead_from = now.saturating_add(HOME_FAILOVER_GRACE);
         }
     }
 
@@ -95,11 +95,11 @@ impl FollowedMembers {
         }
     }
 
-    pub fn forget_dead(&mut self, now: Instant, after: Duration) {
+    pub fn forget_dead(&mut self, now: Instant, retention: Duration) {
         self.all.retain(|_, member| {
             member
                 .dead_from
-                .is_none_or(|from| now < from.saturating_add(after))
+                .is_none_or(|from| now < from.saturating_add(retention))
         });
     }
 

@@ -163,12 +163,12 @@ impl MemberFollower {
     }
 
     /// Follows until the tasks stop, or until the node becomes a storage node: then it returns what
-    /// gossip needs. `senders` has the last address from which gossip has come.
+    /// gossip needs. `last_sender` has the last address from which gossip has come.
     pub async fn run(
         mut self,
-        mut senders: watch::Receiver<Option<SocketAddr>>,
+        mut last_sender: watch::Receiver<Option<SocketAddr>>,
     ) -> Option<(MembershipConfig, GossipChannels)> {
-        let left = self.channels.left.clone().drop_guard();
+        let signal_left_on_drop = self.channels.left.clone().drop_guard();
         let leave = self.channels.leave.clone();
         let mut leave_deadline = std::pin::pin!(
             leave
@@ -180,7 +180,7 @@ impl MemberFollower {
         self.publish_members();
         while !self.has_left() {
             if self.announcement.role == ViewRole::Storage {
-                left.disarm();
+                signal_left_on_drop.disarm();
                 self.channels.needs_seeds.send_replace(true);
                 return Some((self.config, self.channels));
             }
@@ -194,10 +194,10 @@ impl MemberFollower {
                     self.on_response(response);
                 }
                 Some((source, response)) = self.probes.next() => self.on_probe(source, response),
-                Ok(()) = self.channels.storage_nodes.changed() => self.search(),
+                Ok(()) = self.channels.storage_nodes.changed() => self.search_for_home(),
                 _ = rounds.tick() => self.on_round(),
-                Ok(()) = senders.changed(), if self.home.is_none() => {
-                    let sender = *senders.borrow_and_update();
+                Ok(()) = last_sender.changed(), if self.home.is_none() => {
+                    let sender = *last_sender.borrow_and_update();
                     self.probe(sender.map(MemberSource::Address));
                 }
             }
@@ -206,7 +206,7 @@ impl MemberFollower {
         let tasks = self.channels.tasks.clone();
         self.call = None;
         self.probes = FuturesUnordered::new();
-        drop(left);
+        drop(signal_left_on_drop);
         tasks.stopping().await;
         None
     }
@@ -278,7 +278,7 @@ impl MemberFollower {
             // A node that responds to a probe, and then refuses, is retried only in a later round.
             if self.home.take().is_some_and(|home| home.has_responded) {
                 self.homeless_since = now;
-                self.search();
+                self.search_for_home();
             }
             return;
         };
@@ -293,7 +293,7 @@ impl MemberFollower {
                 .observer
                 .on_stall(now, self.config.tuning.interval * STALL_GRACE_ROUNDS);
         }
-        if feed::is_full(&update) {
+        if feed::is_full_page(&update) {
             self.members.extend_resync(now);
         }
 
@@ -323,16 +323,16 @@ impl MemberFollower {
     /// Runs the periodic work: the search for a home node, and the expiry of members.
     fn on_round(&mut self) {
         let now = self.channels.time.now();
-        self.search();
+        self.search_for_home();
         if self.home.is_none() && now.saturating_since(self.homeless_since) >= STORAGE_LOST_AFTER {
             self.members.mark_storage_nodes_dead(now);
             self.cursor = None;
         }
 
-        let is_needed = self.home.is_none();
+        let needs_seeds = self.home.is_none();
         self.channels
             .needs_seeds
-            .send_if_modified(|current| std::mem::replace(current, is_needed) != is_needed);
+            .send_if_modified(|current| std::mem::replace(current, needs_seeds) != needs_seeds);
         if self.home.is_none() {
             let seeds = self.channels.seeds.borrow().clone();
             let others: Vec<_> = seeds
@@ -344,12 +344,12 @@ impl MemberFollower {
         }
 
         self.members
-            .forget_dead(now, self.config.tuning.forget_dead);
+            .forget_dead(now, self.config.tuning.forget_dead_after);
         self.publish_members();
     }
 
     /// Probes one more storage node, unless the home node sees most of them.
-    fn search(&mut self) {
+    fn search_for_home(&mut self) {
         let live = self.live_storage_nodes();
         let all = &*self.channels.storage_nodes.borrow_and_update() | &live;
         let candidates = match self.home {

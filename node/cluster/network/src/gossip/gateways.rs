@@ -83,16 +83,18 @@ impl HomeGateways {
         &mut self,
         now: Instant,
         node: NodeId,
-        at: GatewayVersion,
+        gateway_version: GatewayVersion,
         announcement: Option<NodeAnnouncement>,
         registered: &RegisteredNodes,
     ) -> Result<bool, HomeIsFull> {
         let same_start = self
             .all
             .get_mut(&node)
-            .filter(|entry| entry.via.at.node_start == at.node_start);
+            .filter(|entry| entry.via.at.node_start == gateway_version.node_start);
         // A call may be overtaken by a later one.
-        if let Some(entry) = same_start.filter(|entry| entry.via.at.version >= at.version) {
+        if let Some(entry) =
+            same_start.filter(|entry| entry.via.at.version >= gateway_version.version)
+        {
             entry.last_call = now;
             entry.was_registered = entry.was_registered || registered.contains(node);
             return Ok(!std::mem::replace(&mut entry.via.alive, true));
@@ -106,7 +108,10 @@ impl HomeGateways {
                 .all
                 .get(&node)
                 .is_some_and(|entry| entry.was_registered);
-        let via = GatewayVia { at, alive: true };
+        let via = GatewayVia {
+            at: gateway_version,
+            alive: true,
+        };
         let gateway = HomeGateway {
             via,
             keys: announcement.encode().keys,
@@ -144,8 +149,10 @@ impl HomeGateways {
     }
 
     /// Whether this node has exactly that announcement.
-    pub fn has_version(&self, node: NodeId, at: GatewayVersion) -> bool {
-        self.all.get(&node).is_some_and(|entry| entry.via.at == at)
+    pub fn has_version(&self, node: NodeId, gateway_version: GatewayVersion) -> bool {
+        self.all
+            .get(&node)
+            .is_some_and(|entry| entry.via.at == gateway_version)
     }
 
     /// Restarts the timeouts after this node was paused until `now`, since no gateway could call
@@ -203,7 +210,7 @@ pub(super) struct GossipedGateways {
 impl GossipedGateways {
     /// Replaces the gateways by those in the gossip keys of their home node. Decodes only
     /// announcements that have changed.
-    pub fn read(&mut self, state: &NodeState) {
+    pub fn update_from(&mut self, state: &NodeState) {
         let before = std::mem::take(&mut self.all);
         let decode_gateway = |(key, via): (&str, &str)| {
             let (name, VIA) = key.strip_prefix(PREFIX)?.split_once('/')? else {

@@ -60,7 +60,9 @@ impl MemberSources for GatewayCalls {
 impl Cluster {
     fn storage(&self, node: u64, node_start: u64) -> GossipNode {
         let started = self.gossip.start(node, node_start, announcement(node));
-        started.membership.register((1..FIRST + 1_000).map(NodeId));
+        started
+            .membership
+            .set_registered_nodes((1..FIRST + 1_000).map(NodeId));
         self.answering
             .lock()
             .insert(NodeId(node), started.membership.clone());

@@ -137,16 +137,19 @@ impl UdpReachability {
     /// `round` is the time between two rounds of gossip.
     pub fn unresponsive(&self, round: Duration, now: Instant) -> Vec<NodeId> {
         let silence = |state: &PartnerReachability| now.saturating_since(state.last_datagram);
-        let short = round * SILENT_ROUNDS;
+        let short_limit = round * SILENT_ROUNDS;
         // In a large cluster, two nodes seldom choose each other.
-        let long =
-            short * u32::try_from(self.nodes.len().saturating_sub(3).max(1)).unwrap_or(u32::MAX);
-        let hears_none = self.nodes.values().all(|state| silence(state) >= short);
+        let long_limit = short_limit
+            * u32::try_from(self.nodes.len().saturating_sub(3).max(1)).unwrap_or(u32::MAX);
+        let hears_none = self
+            .nodes
+            .values()
+            .all(|state| silence(state) >= short_limit);
         let limit = |state: &PartnerReachability| {
             if hears_none || !state.partner.is_live {
-                short
+                short_limit
             } else {
-                long
+                long_limit
             }
         };
 

@@ -148,13 +148,13 @@ impl GossipMember {
 pub struct MemberObserver {
     current: Arc<GossipMembers>,
     /// Before this instant no node is declared dead.
-    hold_until: Instant,
+    grace_until: Instant,
 }
 
 impl MemberObserver {
     /// Records that this node was paused until `now`. Other nodes get `grace` to send a heartbeat.
     pub fn on_stall(&mut self, now: Instant, grace: Duration) {
-        self.hold_until = now.saturating_add(grace);
+        self.grace_until = now.saturating_add(grace);
     }
 
     /// Returns the members if they have changed since the last call. `own_cluster` is this node's
@@ -238,7 +238,7 @@ impl MemberObserver {
             }
             (false, true, _) => MemberStanding::Live,
             (false, false, Some(dead @ MemberStanding::Dead { .. })) => dead,
-            (false, false, Some(MemberStanding::Live)) if now < self.hold_until => {
+            (false, false, Some(MemberStanding::Live)) if now < self.grace_until => {
                 MemberStanding::Live
             }
             (false, false, Some(MemberStanding::Live | MemberStanding::Left { .. }) | None) => {

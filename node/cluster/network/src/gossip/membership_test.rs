@@ -420,7 +420,7 @@ async fn no_datagram_stops_a_node_from_gossiping() {
     let member = MemberNode::start(2, &node.seed(), &Kind::default());
     // Some of the messages were valid and named nodes that do not exist.
     for one in [&node, &member] {
-        one.membership.register([1, 2].map(NodeId));
+        one.membership.set_registered_nodes([1, 2].map(NodeId));
     }
     let found =
         |members: &Arc<GossipMembers>| members.get(NodeId(2)).is_some_and(GossipMember::is_live);
@@ -460,7 +460,7 @@ async fn a_message_beyond_the_limits_is_dropped_before_the_library_decodes_it() 
 #[tokio::test]
 async fn nodes_that_a_program_invents_do_not_keep_the_others_apart() {
     let mut nodes = cluster(3, &Kind::default()).await;
-    let register = |node: &MemberNode| node.membership.register((1..=4).map(NodeId));
+    let register = |node: &MemberNode| node.membership.set_registered_nodes((1..=4).map(NodeId));
     nodes.iter().for_each(register);
     let attacker = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let (mut splitter, mut next) = (MessageSplitter::new(keys(), 0), 1_000);

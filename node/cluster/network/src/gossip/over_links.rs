@@ -33,13 +33,14 @@ impl LinkGossip {
 
         // A gateway sends no datagrams. One that is not live gets a link, because it may be unable
         // to make one itself.
-        let is_quiet = |member: &GossipMember| match member.standing {
+        let is_expected_silent = |member: &GossipMember| match member.standing {
             MemberStanding::Live => member.announcement.role == ViewRole::Gateway,
             MemberStanding::Dead { .. } => false,
             MemberStanding::Left { .. } => true,
         };
-        let should_send =
-            |node: &NodeId| *node != config.node && !members.get(*node).is_some_and(is_quiet);
+        let should_send = |node: &NodeId| {
+            *node != config.node && !members.get(*node).is_some_and(is_expected_silent)
+        };
         let others = config.registered.all().into_iter().filter(should_send);
         let partners = others.map(|node| {
             let member = members.get(node);
@@ -52,12 +53,12 @@ impl LinkGossip {
         });
 
         let (unresponsive, blocked) = {
-            let mut hearing = config.hearing.lock();
+            let mut reachability = config.udp_reachability.lock();
             let now = clock::monotonic();
-            hearing.set_partners(partners, now);
+            reachability.set_partners(partners, now);
             (
-                hearing.unresponsive(config.tuning.interval, now),
-                hearing.blocked(now),
+                reachability.unresponsive(config.tuning.interval, now),
+                reachability.blocked(now),
             )
         };
         self.log_changes(blocked, members, config.advertise.port());

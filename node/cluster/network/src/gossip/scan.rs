@@ -61,10 +61,10 @@ fn filter_digest(
     let mut kept = Vec::with_capacity(message.len());
     let mut count = 0u16;
     for _ in 0..nodes {
-        let all = rest;
+        let before_node = rest;
         let node = read_node(&mut rest)?;
         if admits(&node) {
-            kept.extend_from_slice(all.get(..all.len() - rest.len())?);
+            kept.extend_from_slice(before_node.get(..before_node.len() - rest.len())?);
             count += 1;
         }
     }
@@ -117,7 +117,7 @@ fn skip_digest(rest: &mut &[u8]) -> Option<()> {
 }
 
 fn read_node<'a>(rest: &mut &'a [u8]) -> Option<DigestNode<'a>> {
-    let all = *rest;
+    let before_node = *rest;
     let length = read_u16(rest)?;
     if length > MAX_NODE_NAME {
         return None;
@@ -132,7 +132,7 @@ fn read_node<'a>(rest: &mut &'a [u8]) -> Option<DigestNode<'a>> {
     };
     skip(rest, address_len + PORT_LEN)?;
 
-    let id = all.get(..all.len() - rest.len())?;
+    let id = before_node.get(..before_node.len() - rest.len())?;
     skip(rest, COUNTERS_LEN)?;
     Some(DigestNode { name, id })
 }

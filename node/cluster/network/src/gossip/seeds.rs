@@ -30,7 +30,7 @@ const MAX_LOOKUPS: usize = 4;
 
 /// Keeps `addresses` equal to the addresses of `seeds` until `tasks` stop. It repeats look-ups only
 /// while `needed`.
-pub async fn follow(
+pub async fn keep_resolved(
     mut seeds: watch::Receiver<Vec<String>>,
     addresses: watch::Sender<Arc<BTreeSet<SocketAddr>>>,
     mut needed: watch::Receiver<bool>,
@@ -266,7 +266,7 @@ mod tests {
         let (sender, seeds) = watch::channel(vec!["localhost:7".to_owned()]);
         let (found, mut addresses) = watch::channel(Arc::default());
         let tasks = Tasks::new();
-        let following = follow(
+        let following = keep_resolved(
             seeds,
             found,
             watch::channel(true).1,

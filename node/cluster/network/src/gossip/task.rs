@@ -140,7 +140,7 @@ impl GossipTask {
 
     /// Gossips until the node leaves or the tasks stop.
     pub async fn run(mut self) {
-        let left = self.channels.left.clone().drop_guard();
+        let signal_left_on_drop = self.channels.left.clone().drop_guard();
         let mut node_start = self.config.node_start;
         loop {
             match self.run_session(node_start).await {
@@ -162,7 +162,7 @@ impl GossipTask {
             }
         }
 
-        drop(left);
+        drop(signal_left_on_drop);
         self.channels.tasks.stopping().await;
     }
 
@@ -273,7 +273,7 @@ impl GossipTask {
         self.channels.gateways.send_if_modified(|gateways| {
             gateways.expire(
                 self.channels.time.now(),
-                self.config.tuning.forget_dead,
+                self.config.tuning.forget_dead_after,
                 is_live,
             )
         });
@@ -451,7 +451,7 @@ fn read_members(
         let participant = decoded.entry(id.clone()).or_default();
         if std::mem::replace(&mut participant.version, state.max_version()) != state.max_version() {
             participant.announcement = NodeAnnouncement::decode(state.key_values()).map(Arc::new);
-            participant.gateways.read(state);
+            participant.gateways.update_from(state);
         }
 
         let alive = id == me || live.contains(id);
@@ -503,7 +503,7 @@ impl MembershipConfig {
             initial_interval,
             window,
             max_interval,
-            forget_dead,
+            forget_dead_after: forget_dead,
             ..
         } = self.tuning;
         ChitchatConfig {

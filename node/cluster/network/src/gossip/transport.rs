@@ -147,7 +147,7 @@ impl GossipSockets {
     fn socket(&self) -> OpenSocket {
         OpenSocket {
             sockets: self.sockets.clone(),
-            first: 0,
+            next_socket: 0,
             buffer: vec![0; MAX_DATAGRAM],
             encoded: Vec::new(),
             splitter: MessageSplitter::new(self.config.keys.clone(), rand::random()),
@@ -156,7 +156,7 @@ impl GossipSockets {
             node: self.config.node,
             links: self.config.links.clone(),
             from_links: self.config.links.as_ref().map(PeerReach::datagrams),
-            hearing: self.config.hearing.clone(),
+            udp_reachability: self.config.udp_reachability.clone(),
             counters: self.counters.clone(),
             cluster_name: self.config.cluster.clone(),
             foreign: self.config.foreign.clone(),
@@ -177,7 +177,7 @@ impl Transport for GossipSockets {
 struct OpenSocket {
     sockets: Arc<Vec<UdpSocket>>,
     /// The socket that is polled first next time, so that a busy socket does not block the other.
-    first: usize,
+    next_socket: usize,
     buffer: Vec<u8>,
     encoded: Vec<u8>,
     splitter: MessageSplitter,
@@ -187,7 +187,7 @@ struct OpenSocket {
     node: NodeId,
     links: Option<PeerReach>,
     from_links: Option<mpsc::Receiver<(NodeId, Bytes)>>,
-    hearing: Arc<Mutex<UdpReachability>>,
+    udp_reachability: Arc<Mutex<UdpReachability>>,
     cluster_name: String,
     foreign: ForeignContacts,
     counters: Arc<GossipCounters>,
@@ -207,7 +207,7 @@ impl Socket for OpenSocket {
 
         let (to, datagrams) = match hearing::linked_node(to) {
             Some(node) => match self.send_over_link(node, datagrams) {
-                Some(own_id) => own_id,
+                Some(udp_probe) => udp_probe,
                 None => return Ok(()),
             },
             None => (to, datagrams),
@@ -248,7 +248,7 @@ impl OpenSocket {
             links.send_datagram(node, datagram.into());
         }
 
-        let address = self.hearing.lock().address(node)?;
+        let address = self.udp_reachability.lock().address(node)?;
         Some((
             address,
             self.splitter
@@ -267,13 +267,13 @@ impl OpenSocket {
 
         let count = self.sockets.len();
         for step in 0..count {
-            let index = (self.first + step) % count;
+            let index = (self.next_socket + step) % count;
             let Some(socket) = self.sockets.get(index) else {
                 continue;
             };
             let mut buffer = ReadBuf::new(&mut self.buffer);
             if let Poll::Ready(received) = socket.poll_recv_from(cx, &mut buffer) {
-                self.first = index + 1;
+                self.next_socket = index + 1;
                 let length = buffer.filled().len();
                 return Poll::Ready(received.map(|from| (length, from)));
             }
@@ -302,7 +302,7 @@ impl OpenSocket {
                 }
                 Err(DatagramRefusal::Stale) => {
                     GossipCounters::add(&self.counters.stale, 1);
-                    if self.may_warn() {
+                    if self.claim_warning_slot() {
                         let minutes = MAX_DATAGRAM_AGE.as_secs() / 60;
                         tracing::warn!(
                             %from,
@@ -319,7 +319,7 @@ impl OpenSocket {
             };
 
         let sender = hearing::parse_id_message(&message);
-        self.hearing
+        self.udp_reachability
             .lock()
             .on_message(from, sender, clock::monotonic());
         // An id message only shows that UDP works, and is not for the library.
@@ -346,7 +346,7 @@ impl OpenSocket {
 
     fn record_ignored(&mut self, ignored: usize, from: SocketAddr) {
         GossipCounters::add(&self.counters.ignored, ignored);
-        if ignored > 0 && self.may_warn() {
+        if ignored > 0 && self.claim_warning_slot() {
             tracing::warn!(
                 %from,
                 ignored,
@@ -355,7 +355,7 @@ impl OpenSocket {
         }
     }
 
-    fn may_warn(&mut self) -> bool {
+    fn claim_warning_slot(&mut self) -> bool {
         let now = clock::monotonic();
         let is_allowed = self
             .warned_at

@@ -82,13 +82,13 @@ impl ClusterKeys {
     pub fn from_cluster_id(cluster: ClusterId) -> Self {
         Self {
             is_secret: false,
-            ..Self::new([Self::open_key(cluster)])
+            ..Self::new([Self::non_secret_key(cluster)])
         }
     }
 
     /// Returns the bytes of a cluster's non-secret key, which is its id. HMAC pads a short key with
     /// zeros (RFC 2104), so those do not count.
-    pub fn open_key(cluster: ClusterId) -> [u8; 32] {
+    pub fn non_secret_key(cluster: ClusterId) -> [u8; 32] {
         let mut key = [0; 32];
         key[..16].copy_from_slice(&cluster.0.to_be_bytes());
         key
@@ -157,14 +157,17 @@ pub enum DatagramRefusal {
 #[derive(Debug)]
 pub struct MessageSplitter {
     keys: ClusterKeys,
-    next: u32,
+    next_number: u32,
 }
 
 impl MessageSplitter {
     /// Creates a splitter that numbers its messages from `first`, which must be random. Otherwise
     /// parts from before and after a restart could be joined into one message.
     pub fn new(keys: ClusterKeys, first: u32) -> Self {
-        Self { keys, next: first }
+        Self {
+            keys,
+            next_number: first,
+        }
     }
 
     /// Splits `message` into signed datagrams with the time `now`. Returns `None` if the message is
@@ -174,8 +177,8 @@ impl MessageSplitter {
             return None;
         }
 
-        let number = self.next;
-        self.next = number.wrapping_add(1);
+        let number = self.next_number;
+        self.next_number = number.wrapping_add(1);
         let chunks = message.chunks(MAX_DATAGRAM_LEN - HEADER_LEN - SEAL_LEN);
         let parts = u8::try_from(chunks.len()).ok()?;
 
@@ -301,7 +304,7 @@ impl MessageAssembler {
         {
             // The sender uses this number again. The missing parts of the older message will not
             // come.
-            self.forget(id);
+            self.remove_pending(id);
         }
 
         let pending = self.pending.entry(id).or_insert_with(|| {
@@ -326,11 +329,11 @@ impl MessageAssembler {
             self.evict_over_limit();
             return None;
         }
-        self.forget(id)
+        self.remove_pending(id)
             .map(|whole| whole.parts.into_iter().flatten().flatten().collect())
     }
 
-    fn forget(&mut self, id: (SocketAddr, u32)) -> Option<PendingMessage> {
+    fn remove_pending(&mut self, id: (SocketAddr, u32)) -> Option<PendingMessage> {
         let pending = self.pending.remove(&id)?;
         self.order.retain(|other| *other != id);
         self.bytes -= pending.bytes;
@@ -342,7 +345,7 @@ impl MessageAssembler {
             let Some(oldest) = self.order.front().copied() else {
                 return;
             };
-            self.forget(oldest);
+            self.remove_pending(oldest);
         }
     }
 }

@@ -22,10 +22,10 @@ use super::SpiffeId;
 
 /// A certificate is valid from this many seconds before it is issued, because some clocks are
 /// behind.
-const BACKDATE_SECS: i64 = DAY;
+const BACKDATE_SECS: i64 = DAY_SECS;
 /// A certificate expires this many seconds after it is issued.
-const LIFETIME_SECS: i64 = 3 * DAY;
-const DAY: i64 = 24 * 60 * 60;
+const LIFETIME_SECS: i64 = 3 * DAY_SECS;
+const DAY_SECS: i64 = 24 * 60 * 60;
 
 /// The bytes before the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410).
 const PKCS8_PREFIX: [u8; 16] = [

@@ -43,14 +43,14 @@ pub struct TlsMaterial {
 impl TlsMaterial {
     /// Makes a certificate for `name` with the first secret of the ring. When this node dials, it
     /// trusts every node that has one of the secrets. A node that dials this one must have one of
-    /// the first `admits` secrets.
+    /// the first `admitted_secrets` secrets.
     ///
     /// # Errors
     ///
     /// If the ring is empty.
     pub fn from_ring(
         ring: &[ClusterSecret],
-        admits: usize,
+        admitted_secrets: usize,
         name: &SpiffeId,
         now: Timestamp,
     ) -> Result<Self, Error> {
@@ -74,7 +74,7 @@ impl TlsMaterial {
             .map(CertificateAuthority::certificate)
             .collect::<Result<Vec<_>, _>>()?;
         let mut material = Self::new(chain, key, &roots)?;
-        material.client_anchors.truncate(admits);
+        material.client_anchors.truncate(admitted_secrets);
         Ok(material)
     }
 
@@ -128,15 +128,15 @@ impl TlsMaterial {
         end: ConnectionEnd,
         at: UnixTime,
     ) -> Result<Option<SpiffeId>, webpki::Error> {
-        let (first, others) = chain.split_first().ok_or(webpki::Error::BadDer)?;
-        let certificate = EndEntityCert::try_from(first)?;
+        let (end_entity, intermediates) = chain.split_first().ok_or(webpki::Error::BadDer)?;
+        let certificate = EndEntityCert::try_from(end_entity)?;
         let (anchors, usage) = match end {
             ConnectionEnd::Dialling => (&self.client_anchors, KeyUsage::client_auth()),
             ConnectionEnd::Dialled => (&self.server_anchors, KeyUsage::server_auth()),
         };
 
         let algorithms = provider().signature_verification_algorithms.all;
-        certificate.verify_for_usage(algorithms, anchors, others, at, usage, None, None)?;
+        certificate.verify_for_usage(algorithms, anchors, intermediates, at, usage, None, None)?;
         Ok(certificate.valid_uri_names().find_map(SpiffeId::parse))
     }
 

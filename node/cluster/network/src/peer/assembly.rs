@@ -24,9 +24,9 @@ const MAX_INITIAL_CAPACITY: usize = 256 << 10;
 pub(super) struct BodyAssembler<H> {
     open: HashMap<u64, OpenMessage<H>>,
     /// Sum of the announced lengths of all open bodies.
-    held: usize,
+    reserved_bytes: usize,
     max_body: usize,
-    max_held: usize,
+    max_reserved_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub(super) enum FirstFrame<H> {
     Open,
     /// The body is longer than `max_body`.
     TooLarge(H),
-    /// Together with the open bodies it would exceed `max_held`.
+    /// Together with the open bodies it would exceed `max_reserved_bytes`.
     NoCapacity(H),
 }
 
@@ -54,12 +54,12 @@ pub(super) enum FirstFrame<H> {
 pub(super) struct ProtocolViolation(pub &'static str);
 
 impl<H> BodyAssembler<H> {
-    pub fn new(max_body: usize, max_held: usize) -> Self {
+    pub fn new(max_body: usize, max_reserved_bytes: usize) -> Self {
         Self {
             open: HashMap::new(),
-            held: 0,
+            reserved_bytes: 0,
             max_body,
-            max_held: max_held.max(max_body),
+            max_reserved_bytes: max_reserved_bytes.max(max_body),
         }
     }
 
@@ -82,7 +82,7 @@ impl<H> BodyAssembler<H> {
             return Ok(FirstFrame::Whole(head, detach_if_small(first)));
         }
 
-        if self.held.saturating_add(charge(length)) > self.max_held {
+        if self.reserved_bytes.saturating_add(charge(length)) > self.max_reserved_bytes {
             return Ok(FirstFrame::NoCapacity(head));
         }
         if self.open.contains_key(&call) {
@@ -91,7 +91,7 @@ impl<H> BodyAssembler<H> {
 
         let mut body = BytesMut::with_capacity(length.min(MAX_INITIAL_CAPACITY));
         body.extend_from_slice(&first);
-        self.held += charge(length);
+        self.reserved_bytes += charge(length);
         self.open.insert(call, OpenMessage { head, length, body });
         Ok(FirstFrame::Open)
     }
@@ -125,7 +125,7 @@ impl<H> BodyAssembler<H> {
 
     fn forget(&mut self, call: u64) -> Option<OpenMessage<H>> {
         let open = self.open.remove(&call)?;
-        self.held -= charge(open.length);
+        self.reserved_bytes -= charge(open.length);
         Some(open)
     }
 }
@@ -183,7 +183,7 @@ mod tests {
                 result = gathering.add_part(1, &part).unwrap();
             }
             assert_eq!(result, Some(('a', whole.clone())), "{cuts:?}");
-            assert_eq!((gathering.held, gathering.open.len()), (0, 0));
+            assert_eq!((gathering.reserved_bytes, gathering.open.len()), (0, 0));
         }
     }
 

@@ -61,7 +61,7 @@ pub(super) enum CallProgress {
 
 impl<W> CallTable<W> {
     pub fn new(limits: LaneLimits) -> Self {
-        let responses = BodyAssembler::new(limits.max_body, limits.gathered_bytes);
+        let responses = BodyAssembler::new(limits.max_body, limits.assembling_bytes);
         Self {
             outbox: FrameOutbox::default(),
             pending: HashMap::new(),
@@ -164,7 +164,7 @@ impl<W> CallTable<W> {
                         let lost = PeerError::Lost(format!(
                             "the answer has {length} bytes, which is more than this node takes"
                         ));
-                        Ok(self.close(call).map(|waiter| (waiter, Err(lost))))
+                        Ok(self.remove_call(call).map(|waiter| (waiter, Err(lost))))
                     }
                 }
             }
@@ -186,7 +186,7 @@ impl<W> CallTable<W> {
         failure: Option<WireFailure>,
         body: Bytes,
     ) -> Option<(W, CallResult)> {
-        let waiter = self.close(call)?;
+        let waiter = self.remove_call(call)?;
         let outcome = match failure {
             None => Ok(body),
             Some(head) => Err(PeerError::Refused(PeerFailure::from_wire(head, body))),
@@ -243,7 +243,7 @@ impl<W> CallTable<W> {
         self.pending.len()
     }
 
-    fn close(&mut self, call: u64) -> Option<W> {
+    fn remove_call(&mut self, call: u64) -> Option<W> {
         // The peer may respond before it has the whole request. The rest need not be sent.
         self.outbox.drop_remainder(call);
         self.responses.drop_call(call);

@@ -65,7 +65,7 @@ pub struct LaneLimits {
     pub max_body: usize,
     /// The maximum sum of the announced lengths of bodies whose parts are still arriving. At least
     /// `max_body`.
-    pub gathered_bytes: usize,
+    pub assembling_bytes: usize,
     /// The maximum number of calls that are being handled, or whose responses wait to be sent.
     /// Further calls are refused immediately.
     pub handlers: usize,
@@ -140,7 +140,7 @@ impl Default for PeerConfig {
             queued_bytes: 64 * MIB,
             pending_calls: 32_768,
             max_body: MAX_BODY,
-            gathered_bytes: 256 * MIB,
+            assembling_bytes: 256 * MIB,
             handlers: 16_384,
             // When a process ends, its links close immediately. This timeout detects machines that
             // have failed. A busy one responds late, so a shorter timeout would end its calls with
@@ -160,7 +160,7 @@ impl Default for PeerConfig {
             queued_bytes: 64 * MIB,
             pending_calls: 1_024,
             max_body: MAX_BULK_BODY,
-            gathered_bytes: 64 * MIB,
+            assembling_bytes: 64 * MIB,
             handlers: 1_024,
             // The ping waits behind the part of a large body that is already in the kernel's send
             // buffer.

@@ -115,7 +115,8 @@ impl PeerDialler {
         target: DialTarget<'_>,
         offsets: &Arc<Mutex<OffsetEstimator>>,
     ) -> Result<(Arc<PeerLink>, PeerId), LinkDialError> {
-        let may_carry = tunnel.is_none() && target.node.is_some() && target.lane != PeerLane::Bulk;
+        let may_carry_tunnels =
+            tunnel.is_none() && target.node.is_some() && target.lane != PeerLane::Bulk;
         let identity = self.identity.borrow().clone();
         let wall = clock::wall();
         let sent_at = clock::monotonic();
@@ -173,7 +174,7 @@ impl PeerDialler {
 
         // The peer could open tunnels on a carrier. So it must pass the check for connections that
         // it opens.
-        let carrier = (may_carry && !self.belongs_to_other_user(ends).await).then(|| {
+        let carrier = (may_carry_tunnels && !self.belongs_to_other_user(ends).await).then(|| {
             let link = link.clone();
             self.tunnels
                 .add_carrier(peer.node, Box::new(move |packet| link.send_packet(packet)))
@@ -310,13 +311,13 @@ impl PeerDialler {
         }
     }
 
-    /// Connects to `address`, or opens a tunnel to the node `through`.
+    /// Connects to `address`, or opens a tunnel to the node `tunnel_to`.
     async fn open_stream(
         &self,
         address: &str,
-        through: Option<NodeId>,
+        tunnel_to: Option<NodeId>,
     ) -> Result<TcpStream, HandshakeError> {
-        let Some(node) = through else {
+        let Some(node) = tunnel_to else {
             return TcpStream::connect(address)
                 .await
                 .map_err(|error| HandshakeError::Failed(error.to_string()));

@@ -99,8 +99,8 @@ impl PeerLink {
         self.mark_used();
 
         let (sender, outcome) = oneshot::channel();
-        let call =
-            self.change(|state| state.calls.submit(kind.into(), timeout_ms, body, sender))?;
+        let call = self
+            .change_and_wake(|state| state.calls.submit(kind.into(), timeout_ms, body, sender))?;
         Ok(PendingReply {
             link: self.clone(),
             call,
@@ -113,7 +113,7 @@ impl PeerLink {
     /// queued.
     pub fn send_packet(&self, packet: TunnelPacket) -> bool {
         self.record_packet(&packet);
-        self.change(|state| state.calls.push_packet(packet))
+        self.change_and_wake(|state| state.calls.push_packet(packet))
     }
 
     /// Keeps the link from becoming [`idle`](Self::idle).
@@ -143,7 +143,7 @@ impl PeerLink {
     /// Requests the peer's time, to measure the clock offset.
     pub fn ping(&self) {
         let (wall, now) = (clock::wall(), clock::monotonic());
-        self.change(|state| {
+        self.change_and_wake(|state| {
             let number = state.ping.0 + 1;
             state.ping = (number, wall, now);
             state.calls.push_control(Content::Ping(Ping { number }));
@@ -208,7 +208,7 @@ impl PeerLink {
     pub fn retire(&self) {
         // Under one lock: the reader ends a leaving link that has no calls, so no call may slip in
         // between.
-        self.change(|state| {
+        self.change_and_wake(|state| {
             self.leaving.cancel();
             state.calls.retire();
         });
@@ -226,7 +226,7 @@ impl PeerLink {
     /// Sends the peer the reason why this node refuses it, and nothing else.
     pub fn refuse(&self, refusal: &HelloRefusal) {
         self.leaving.cancel();
-        self.change(|state| {
+        self.change_and_wake(|state| {
             state
                 .calls
                 .push_control(Content::Refusal(refusal.to_wire()));
@@ -246,7 +246,7 @@ impl PeerLink {
 
     /// Ends the link and fails all its pending calls.
     pub fn end(&self, reason: &str) {
-        let ended = self.change(|state| state.calls.end());
+        let ended = self.change_and_wake(|state| state.calls.end());
         for (waiter, progress) in ended {
             let error = match progress {
                 CallProgress::Unsent => PeerError::NotSent(format!("the link ended: {reason}")),
@@ -270,7 +270,7 @@ impl PeerLink {
     }
 
     /// Changes the state and wakes the writer if it waits for a change.
-    fn change<T>(&self, change: impl FnOnce(&mut LinkState) -> T) -> T {
+    fn change_and_wake<T>(&self, change: impl FnOnce(&mut LinkState) -> T) -> T {
         let (result, writer) = {
             let mut state = self.state.lock();
             (change(&mut state), state.writer.take())
@@ -352,7 +352,8 @@ impl PendingReply {
     /// Gives up on the call, and returns how far it got if it was still pending.
     fn abandon(&mut self) -> Option<CallProgress> {
         self.done = true;
-        self.link.change(|state| state.calls.cancel(self.call))
+        self.link
+            .change_and_wake(|state| state.calls.cancel(self.call))
     }
 }
 

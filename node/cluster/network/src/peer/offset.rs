@@ -47,7 +47,7 @@ pub(super) struct RoundTrip {
 struct OffsetSample {
     micros: i64,
     error: u64,
-    at: Instant,
+    measured_at: Instant,
 }
 
 impl OffsetSample {
@@ -64,15 +64,15 @@ impl OffsetSample {
                 .as_micros()
                 .saturating_sub(middle.as_micros()),
             error: half,
-            at: trip.received_at,
+            measured_at: trip.received_at,
         }
     }
 
     /// The possible error at `now`.
     fn error(&self, now: Instant) -> u64 {
-        let age = now.0.saturating_sub(self.at.0);
+        let age_micros = now.0.saturating_sub(self.measured_at.0);
         self.error
-            .saturating_add((age / 1_000).saturating_mul(DRIFT_PER_SECOND) / 1_000)
+            .saturating_add((age_micros / 1_000).saturating_mul(DRIFT_PER_SECOND) / 1_000)
     }
 
     fn contradicts(&self, other: &OffsetSample, now: Instant) -> bool {
@@ -90,7 +90,7 @@ impl OffsetEstimator {
     pub fn add(&mut self, trip: RoundTrip) {
         let latest = OffsetSample::from_round_trip(trip);
         self.samples
-            .retain(|sample| !sample.contradicts(&latest, latest.at));
+            .retain(|sample| !sample.contradicts(&latest, latest.measured_at));
         if self.samples.len() == MAX_SAMPLES {
             self.samples.pop_front();
         }

@@ -384,7 +384,7 @@ impl RemoteNodes {
         let mut was_lost = false;
         *slot.route.lock() = None;
 
-        while slot.is_still_wanted(config.redial_for) {
+        while slot.keep_or_release_keeper(config.redial_for) {
             identity.mark_unchanged();
             addresses.mark_unchanged();
             match self.connect(remote, lane).await {
@@ -395,11 +395,15 @@ impl RemoteNodes {
                     last_refusal = None;
 
                     let connected_at = clock::runtime();
-                    let ending = self.hold(remote, lane, established, &mut identity).await;
+                    let ending = self
+                        .offer_link(remote, lane, established, &mut identity)
+                        .await;
                     *slot.route.lock() = None;
                     slot.mark_down(ending.text());
                     // A call that has found the link closed waits by now, or starts the next task.
-                    if matches!(ending, LinkEnding::Idle) && !slot.is_still_wanted(Duration::ZERO) {
+                    if matches!(ending, LinkEnding::Idle)
+                        && !slot.keep_or_release_keeper(Duration::ZERO)
+                    {
                         return;
                     }
 
@@ -438,7 +442,7 @@ impl RemoteNodes {
 
     /// Offers a link to calls until it ends, and replaces a tunnel when the port can be reached
     /// again.
-    async fn hold(
+    async fn offer_link(
         &self,
         remote: &RemoteNode,
         lane: PeerLane,

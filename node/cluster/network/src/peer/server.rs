@@ -305,8 +305,8 @@ impl PeerListener {
         };
 
         // A tunnel arrives on a link that has passed this check.
-        let is_open = matches!(self.auth, DiallerAuth::Open);
-        if is_open && !self.is_tunnel && self.belongs_to_other_user(local, from).await {
+        let is_unencrypted = matches!(self.auth, DiallerAuth::Open);
+        if is_unencrypted && !self.is_tunnel && self.belongs_to_other_user(local, from).await {
             let reason = "this cluster asks for tokens, and the node belongs to another user of \
                        this machine. Nodes of several users need --enable-mtls and the join \
                        token: see `callboard help mtls`";
@@ -406,7 +406,7 @@ impl PeerListener {
         let has_switched = self.began_permissive();
         // The dialler may be a node that switches to mTLS a moment later. It must be able to repeat
         // its invocations.
-        let is_late = is_refused && has_switched && matches!(stream, Either::Left(_));
+        let is_late_to_switch = is_refused && has_switched && matches!(stream, Either::Left(_));
 
         let service = {
             let traffic = traffic.clone();
@@ -434,10 +434,10 @@ impl PeerListener {
                 async move {
                     let response = match invocations {
                         _ if egress::is_marked(request.headers()) => forbidden(),
-                        Some(_) if is_refused && !is_late => forbidden(),
+                        Some(_) if is_refused && !is_late_to_switch => forbidden(),
                         // A client may ignore the GOAWAY. This code says that the request had no
                         // effect (RFC 9113, 8.7).
-                        Some(_) if is_ending || is_late => {
+                        Some(_) if is_ending || is_late_to_switch => {
                             return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
                         }
                         Some(invocations) => invocations.serve(request).await,
@@ -463,7 +463,7 @@ impl PeerListener {
         let mut connection = std::pin::pin!(connection);
 
         let mut sent_idle_goaway = false;
-        let mut seen = 0;
+        let mut requests_seen = 0;
         let mut closing = std::pin::pin!(ending.cancelled());
         let mut is_closing = false;
         loop {
@@ -491,7 +491,7 @@ impl PeerListener {
                     return;
                 }
                 // A refused peer has got its reason by now, so its connection can close.
-                Err(_) if !is_refused && traffic.is_in_use(&mut seen) => {}
+                Err(_) if !is_refused && traffic.is_in_use(&mut requests_seen) => {}
                 Err(_) if sent_idle_goaway => return,
                 Err(_) => {
                     // A request that arrives at this moment is refused unprocessed and not cut off.
@@ -662,13 +662,13 @@ impl Peer for PeerListener {
             .tasks
             .spawn(tasks::TaskKind::Work, "peer-session", reader.read(inbound));
 
-        let is_open = matches!(self.auth, DiallerAuth::Open);
+        let is_unencrypted = matches!(self.auth, DiallerAuth::Open);
         let permitted_by = acceptor
             .secured
             .read()
             .clone()
             .flatten()
-            .filter(|_| is_open);
+            .filter(|_| is_unencrypted);
         Ok(Response::new(SessionOutbound::session(
             session,
             link_permit,

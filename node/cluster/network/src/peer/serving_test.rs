@@ -367,7 +367,7 @@ async fn a_closing_node_begins_no_call_and_answers_running_ones() {
 #[tokio::test]
 async fn large_bodies_beyond_the_limit_are_refused() {
     let mut config = config();
-    (config.calls.max_body, config.calls.gathered_bytes) = (1 << 20, 1 << 20);
+    (config.calls.max_body, config.calls.assembling_bytes) = (1 << 20, 1 << 20);
     let b = PeerNode::with_config(identity(2), config, echo());
     let mut raw = RawLink::open_as_member(1, &b).await;
     let begun = |length| Request {

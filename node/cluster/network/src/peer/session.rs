@@ -117,8 +117,8 @@ impl PeerSession {
 
     /// Creates the assembler for request bodies that come in parts. The task that reads the link
     /// owns it.
-    pub fn gathering(&self) -> BodyAssembler<RequestHead> {
-        BodyAssembler::new(self.limits.max_body, self.limits.gathered_bytes)
+    pub fn new_assembler(&self) -> BodyAssembler<RequestHead> {
+        BodyAssembler::new(self.limits.max_body, self.limits.assembling_bytes)
     }
 
     /// Waits until few enough responses are queued that another message can be read.
@@ -135,13 +135,13 @@ impl PeerSession {
     fn is_congested(&self, state: &SessionState) -> bool {
         let waiting = state.outbox.calls();
         waiting > self.limits.handlers.saturating_mul(2)
-            || state.outbox.bytes() > self.limits.gathered_bytes
+            || state.outbox.bytes() > self.limits.assembling_bytes
     }
 
     /// Handles a message of the peer.
     pub fn on_frames(
         self: &Arc<Self>,
-        gathering: &mut BodyAssembler<RequestHead>,
+        assembler: &mut BodyAssembler<RequestHead>,
         message: Frames,
     ) -> Result<(), ProtocolViolation> {
         self.counters.record_received(&message);
@@ -151,14 +151,14 @@ impl PeerSession {
         for Frame { call, content } in message.frames {
             // A frame of a later minor version. Such frames may be ignored.
             let Some(content) = content else { continue };
-            if let Err(violation) = self.on_frame(gathering, call, content, &mut responses) {
+            if let Err(violation) = self.on_frame(assembler, call, content, &mut responses) {
                 result = Err(violation);
                 break;
             }
         }
 
         if !responses.is_empty() {
-            self.change(|state| {
+            self.change_and_wake(|state| {
                 responses
                     .drain(..)
                     .for_each(|(call, outcome)| state.queue_response(call, outcome))
@@ -170,7 +170,7 @@ impl PeerSession {
     /// Handles one frame. Responses that are ready immediately are added to `responses`.
     fn on_frame(
         self: &Arc<Self>,
-        gathering: &mut BodyAssembler<RequestHead>,
+        assembler: &mut BodyAssembler<RequestHead>,
         call: u64,
         content: Content,
         responses: &mut Vec<(u64, PeerHandlerResult)>,
@@ -182,7 +182,7 @@ impl PeerSession {
                     kind: request.kind,
                     timeout,
                 };
-                match gathering.begin(call, head, request.length, request.body)? {
+                match assembler.begin(call, head, request.length, request.body)? {
                     FirstFrame::Whole(head, body) => {
                         responses.extend(self.begin_call(call, head, body))
                     }
@@ -201,12 +201,12 @@ impl PeerSession {
                 }
             }
             Content::Part(part) => {
-                if let Some((head, body)) = gathering.add_part(call, &part.body)? {
+                if let Some((head, body)) = assembler.add_part(call, &part.body)? {
                     responses.extend(self.begin_call(call, head, body));
                 }
             }
             Content::Cancel(_) => {
-                gathering.drop_call(call);
+                assembler.drop_call(call);
                 let mut state = self.state.lock();
                 state.outbox.drop_remainder(call);
                 if let Some(abort) = state.cancellable.remove(&call) {
@@ -218,7 +218,7 @@ impl PeerSession {
                     number: ping.number,
                     wall: clock::wall().as_micros(),
                 });
-                self.change(|state| {
+                self.change_and_wake(|state| {
                     state.outbox.push_control(Frame {
                         call: 0,
                         content: Some(pong),
@@ -278,10 +278,10 @@ impl PeerSession {
             }
             CallCancellation::CancelWithCaller => {
                 let (work, abort) = abortable(work);
-                if let Some(other) = self.state.lock().cancellable.insert(call, abort) {
+                if let Some(earlier) = self.state.lock().cancellable.insert(call, abort) {
                     // The peer has used a call number twice and could not tell the two responses
                     // apart.
-                    other.abort();
+                    earlier.abort();
                 }
 
                 let slot = HandlerSlot {
@@ -337,12 +337,14 @@ impl PeerSession {
     /// Queues a tunnel packet. Returns `false` if the link is ending or has too many packets
     /// queued.
     pub fn send_packet(&self, packet: TunnelPacket) -> bool {
-        self.change(|state| state.phase == SessionPhase::Open && state.outbox.push_packet(packet))
+        self.change_and_wake(|state| {
+            state.phase == SessionPhase::Open && state.outbox.push_packet(packet)
+        })
     }
 
     /// Stops accepting calls and notifies the peer, which can then call another node.
     pub fn dismiss(&self, refusal: &HelloRefusal) {
-        self.change(|state| {
+        self.change_and_wake(|state| {
             if state.phase == SessionPhase::Open {
                 state.phase = SessionPhase::Dismissed(refusal.text.clone());
                 let refusal_frame = Content::Refusal(refusal.to_wire());
@@ -356,7 +358,7 @@ impl PeerSession {
 
     /// Records that the peer has ended its side of the stream.
     pub fn on_peer_finished(&self) {
-        self.change(|state| match state.phase {
+        self.change_and_wake(|state| match state.phase {
             SessionPhase::Open | SessionPhase::Dismissed(_) => state.phase = SessionPhase::Ending,
             SessionPhase::Ending | SessionPhase::Violated(_) | SessionPhase::Ended => {}
         });
@@ -373,7 +375,7 @@ impl PeerSession {
     }
 
     fn end_as(&self, phase: SessionPhase) {
-        let cancellable = self.change(|state| {
+        let cancellable = self.change_and_wake(|state| {
             if state.phase != SessionPhase::Ended {
                 state.phase = phase;
             }
@@ -386,7 +388,7 @@ impl PeerSession {
     }
 
     /// Changes the state and wakes the writer if it waits for a change.
-    fn change<T>(&self, change: impl FnOnce(&mut SessionState) -> T) -> T {
+    fn change_and_wake<T>(&self, change: impl FnOnce(&mut SessionState) -> T) -> T {
         let (result, writer) = {
             let mut state = self.state.lock();
             (change(&mut state), state.writer.take())
@@ -425,13 +427,13 @@ struct HandlerSlot {
 impl HandlerSlot {
     fn respond(self, outcome: PeerHandlerResult) {
         self.session
-            .change(|state| state.queue_response(self.call, outcome));
+            .change_and_wake(|state| state.queue_response(self.call, outcome));
     }
 }
 
 impl Drop for HandlerSlot {
     fn drop(&mut self) {
-        self.session.change(|state| {
+        self.session.change_and_wake(|state| {
             state.running -= 1;
             state.cancellable.remove(&self.call);
         });

@@ -31,10 +31,10 @@ pub(super) struct TunnelEnd {
     number: u64,
     /// Bytes that have arrived and were not read yet.
     inbox: VecDeque<u8>,
-    read: u64,
-    /// The value of `read` in the last packet.
+    bytes_read: u64,
+    /// The value of `bytes_read` in the last packet.
     reported: u64,
-    sent: u64,
+    bytes_sent: u64,
     /// How many of the sent bytes the other end has read.
     acknowledged: u64,
     last_received: Instant,
@@ -50,9 +50,9 @@ impl TunnelEnd {
             path,
             number,
             inbox: VecDeque::new(),
-            read: 0,
+            bytes_read: 0,
             reported: 0,
-            sent: 0,
+            bytes_sent: 0,
             acknowledged: 0,
             last_received: now,
             is_accepted: false,
@@ -66,13 +66,13 @@ impl TunnelEnd {
     /// other end ignores the window.
     pub fn on_data(&mut self, packet: &TunnelPacket, now: Instant) -> bool {
         let buffered = self.inbox.len() as u64;
-        let is_next = packet.offset == self.read + buffered;
+        let is_next = packet.offset == self.bytes_read + buffered;
         if self.is_closed || !is_next || buffered + packet.body.len() as u64 > WINDOW {
             return false;
         }
 
         self.inbox.extend(packet.body.iter());
-        self.acknowledged = packet.read.clamp(self.acknowledged, self.sent);
+        self.acknowledged = packet.read.clamp(self.acknowledged, self.bytes_sent);
         self.last_received = now;
         self.is_accepted = true;
         self.wake();
@@ -103,13 +103,13 @@ impl TunnelEnd {
             path: self.path.clone(),
             step: step.into(),
             tunnel: self.number,
-            offset: self.sent,
-            read: self.read,
+            offset: self.bytes_sent,
+            read: self.bytes_read,
             body,
             neighbours: Vec::new(),
         };
-        self.sent += packet.body.len() as u64;
-        self.reported = self.read;
+        self.bytes_sent += packet.body.len() as u64;
+        self.reported = self.bytes_read;
 
         if !carriers.send(&packet) {
             self.end();
@@ -166,10 +166,10 @@ impl TunnelEnd {
         let length = first.len().min(buf.remaining());
         buf.put_slice(&first[..length]);
         self.inbox.drain(..length);
-        self.read += length as u64;
+        self.bytes_read += length as u64;
 
         // An empty packet reports the progress, which reopens the sender's window.
-        if self.read - self.reported >= WINDOW / 4 {
+        if self.bytes_read - self.reported >= WINDOW / 4 {
             self.send(carriers, TunnelStep::Data, Bytes::new());
         }
         Poll::Ready(())
@@ -188,7 +188,7 @@ impl TunnelEnd {
             )));
         }
 
-        let free_bytes = (WINDOW - (self.sent - self.acknowledged)) as usize;
+        let free_bytes = (WINDOW - (self.bytes_sent - self.acknowledged)) as usize;
         if free_bytes == 0 {
             self.writer = Some(cx.waker().clone());
             return Poll::Pending;

@@ -69,7 +69,7 @@ struct TunnelTable {
     /// The nodes that the cluster's log names.
     members: BTreeSet<NodeId>,
     carriers: PacketCarriers,
-    lists: NeighbourLists,
+    neighbour_lists: NeighbourLists,
     ends: BTreeMap<TunnelKey, TunnelEnd>,
     /// The number of the last tunnel that this node opened. It begins at a random value, so that
     /// two nodes, or two starts of one, do not use the same numbers.
@@ -78,7 +78,7 @@ struct TunnelTable {
     datagrams: Option<mpsc::Sender<(NodeId, Bytes)>>,
     round: usize,
     search_until: Instant,
-    fast_until: Instant,
+    fast_search_until: Instant,
     /// The time until which another node searches for paths, and may need this one as a relay.
     peer_search_until: Instant,
 }
@@ -88,14 +88,14 @@ impl PeerTunnels {
         Self(Arc::new(Mutex::new(TunnelTable {
             members: BTreeSet::new(),
             carriers: PacketCarriers::new(local),
-            lists: NeighbourLists::default(),
+            neighbour_lists: NeighbourLists::default(),
             ends: BTreeMap::new(),
             last_number: rand::random(),
             accepted: None,
             datagrams: None,
             round: 0,
             search_until: Instant::ZERO,
-            fast_until: Instant::ZERO,
+            fast_search_until: Instant::ZERO,
             peer_search_until: Instant::ZERO,
         })))
     }
@@ -163,7 +163,7 @@ impl PeerTunnels {
         let mut table = self.0.lock();
         let now = clock::monotonic();
         table.search_until = now.saturating_add(SEARCH_DURATION);
-        table.fast_until = now.saturating_add(FAST_SEARCH_DURATION);
+        table.fast_search_until = now.saturating_add(FAST_SEARCH_DURATION);
     }
 
     pub fn neighbours(&self) -> Vec<NodeId> {
@@ -213,7 +213,7 @@ impl PeerTunnels {
 
 impl TunnelTable {
     fn paths(&self, now: Instant) -> BTreeMap<NodeId, Vec<NodeId>> {
-        self.lists
+        self.neighbour_lists
             .paths(self.carriers.local_node, &self.carriers.neighbours(now))
     }
 
@@ -233,7 +233,7 @@ impl TunnelTable {
 
     fn on_round(&mut self, now: Instant) -> Vec<NodeId> {
         self.round = self.round.wrapping_add(1);
-        self.lists.remove_expired(now);
+        self.neighbour_lists.remove_expired(now);
         self.carriers
             .send_heartbeats(|(node, _)| self.members.contains(&node));
         for end in self.ends.values_mut() {
@@ -241,7 +241,7 @@ impl TunnelTable {
         }
 
         if now < self.search_until
-            && (now < self.fast_until || self.round.is_multiple_of(SLOW_ROUNDS))
+            && (now < self.fast_search_until || self.round.is_multiple_of(SLOW_ROUNDS))
         {
             self.query_neighbours(now);
         }
@@ -341,7 +341,7 @@ impl TunnelTable {
                     .copied()
                     .map(NodeId)
                     .filter(|node| self.members.contains(node));
-                self.lists.record(origin, listed.collect(), now);
+                self.neighbour_lists.record(origin, listed.collect(), now);
             }
             TunnelStep::Datagram => {
                 // If gossip does not run or has too many, the datagram is lost.

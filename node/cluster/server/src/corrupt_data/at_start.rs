@@ -143,7 +143,7 @@ async fn others_have_everything(
         recovery_generation: membership.recovery_generation,
         ..peers.identity().as_ref().clone()
     });
-    let token = keyring::read_token(&dir.join(keyring::TOKEN))?;
+    let token = keyring::read_token(&dir.join(keyring::TOKEN_FILE))?;
     peers.secure(keyring.secure(None, KeySource::Joins { local_token: token })?);
 
     for attempt in 0..MAX_ATTEMPTS {

@@ -92,8 +92,8 @@ impl DataCheck {
             if !self.groups.data_alarms().kept_stores.is_empty() {
                 self.groups.set_kept_stores(kept_stores(&self.dir));
             }
-            if self.has_older_data() {
-                self.restart_for_older_data().await;
+            if self.has_diverged() {
+                self.restart_if_reset_is_possible().await;
             }
 
             let is_due = !interval.is_zero() && clock::monotonic() >= next_check;
@@ -219,14 +219,14 @@ impl DataCheck {
     ///
     /// In both cases its state differs from the cluster's. The first is ignored with
     /// `--unsafe-no-sync`, where each power cut causes it.
-    fn has_older_data(&self) -> bool {
+    fn has_diverged(&self) -> bool {
         (self.config.sync_log && self.groups.has_lost_entries())
             || self.groups.data_alarms().has_dropped_writes
     }
 
     /// Restarts this node for a reset of its older data, if the other nodes have everything and
     /// no earlier reset was refused.
-    async fn restart_for_older_data(&self) {
+    async fn restart_if_reset_is_possible(&self) {
         tokio::time::sleep(RESTART_DELAY).await;
         let skip_restart =
             self.shutdown.graceful.is_cancelled() || self.dir.join(RESET_REFUSED_FILE).exists();
@@ -250,7 +250,7 @@ impl DataCheck {
     pub async fn request_reset_if_needed(&self) {
         let is_intact = callboard_storage::corruption_count() == 0
             && !self.groups.is_corrupt()
-            && !self.has_older_data();
+            && !self.has_diverged();
         if is_intact || !self.may_reset() {
             return;
         }
@@ -354,9 +354,9 @@ impl DataCheck {
         self.config.data != DataDir::Ephemeral && may_reset(&self.dir)
     }
 
-    async fn others_have_everything(&self, handover: DrainStage) -> bool {
+    async fn others_have_everything(&self, stage: DrainStage) -> bool {
         let reports = self.fetch_peer_reports().await;
-        can_spare(&self.meta.state(), self.node, &reports, handover)
+        can_spare(&self.meta.state(), self.node, &reports, stage)
     }
 
     async fn fetch_peer_reports(&self) -> BTreeMap<NodeId, StatusReport> {

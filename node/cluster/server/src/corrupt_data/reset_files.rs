@@ -128,7 +128,7 @@ pub fn read_membership(file: &Path) -> anyhow::Result<Option<FormerMembership>> 
 /// have space for the corrupt store beside the new one.
 pub fn may_reset(dir: &Path) -> bool {
     let has_space = || {
-        disk_space::free_bytes(dir)
+        disk_space::free_and_total_bytes(dir)
             .is_none_or(|(free, _)| free > disk_space::directory_size(&dir.join(STORE)))
     };
     !data_dir::is_shared_store(dir) && !dir.join(CORRUPT_STORE_DIR).exists() && has_space()

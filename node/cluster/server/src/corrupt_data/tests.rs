@@ -102,7 +102,7 @@ fn an_older_copy_does_not_have_everything() {
             quorum_ack: None,
             members: Vec::new(),
             is_joint: false,
-            expected: None,
+            expected_index: None,
             restricted: false,
             modulus: None,
         };

@@ -41,9 +41,9 @@ impl OwnAddresses {
         let any_port = self.scope == MemberScope::Machine && !is_loopback(host(address));
         [self.peer.clone(), self.gossip.to_string()]
             .iter()
-            .any(|own| {
-                own.eq_ignore_ascii_case(address)
-                    || (any_port && host(own).eq_ignore_ascii_case(host(address)))
+            .any(|own_address| {
+                own_address.eq_ignore_ascii_case(address)
+                    || (any_port && host(own_address).eq_ignore_ascii_case(host(address)))
             })
     }
 }
@@ -69,7 +69,7 @@ impl ClaimEvidence {
     pub fn from_members(
         peer_state: &MetaState,
         cluster: Option<ClusterId>,
-        own: &OwnAddresses,
+        own_addresses: &OwnAddresses,
     ) -> Self {
         if peer_state.cluster.is_none() || peer_state.cluster == cluster {
             return Self::Nothing;
@@ -78,7 +78,7 @@ impl ClaimEvidence {
         let is_listed = peer_state
             .nodes
             .values()
-            .any(|record| own.includes(&record.address));
+            .any(|record| own_addresses.includes(&record.address));
         if is_listed {
             Self::Listed
         } else {
@@ -112,13 +112,13 @@ pub enum MembershipStage {
 
 impl MembershipStage {
     /// Returns the stage of `node`, whose cluster has this state.
-    pub fn for_node(state: &MetaState, node: NodeId, own: &OwnAddresses) -> Self {
-        let is_alone = match own.scope {
+    pub fn for_node(state: &MetaState, node: NodeId, own_addresses: &OwnAddresses) -> Self {
+        let is_alone = match own_addresses.scope {
             MemberScope::Node => state.nodes.keys().all(|other| *other == node),
             MemberScope::Machine => {
                 let records = || state.nodes.values();
                 let storage_nodes = records().filter(|record| record.role == StoredRole::Storage);
-                records().all(|record| is_same_machine(&record.address, &own.peer))
+                records().all(|record| is_same_machine(&record.address, &own_addresses.peer))
                     && storage_nodes.count() <= 1
             }
         };

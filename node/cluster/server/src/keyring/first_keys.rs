@@ -42,7 +42,7 @@ pub(super) async fn check_all_encrypt(
     peers: &NodeLinks,
     secured: &SecuredLinks,
 ) -> Result<(), String> {
-    const OPEN: &str =
+    const NOT_ON_YET: &str =
         "mTLS is not on yet: this node still takes links without it (--mtls-permissive)";
 
     let state = meta.state();
@@ -53,7 +53,7 @@ pub(super) async fn check_all_encrypt(
         .next()
         .is_none_or(|first| first.node != local_node)
     {
-        return Err(OPEN.to_owned());
+        return Err(NOT_ON_YET.to_owned());
     }
 
     let responsive = responsive_peers(&state, peers).await;
@@ -67,7 +67,7 @@ pub(super) async fn check_all_encrypt(
     match nodes_without_mtls(&meta.state(), &encrypting).join(", ") {
         names if names.is_empty() => Ok(()),
         names => Err(format!(
-            "{OPEN}. These nodes are down, or do not encrypt: {names}"
+            "{NOT_ON_YET}. These nodes are down, or do not encrypt: {names}"
         )),
     }
 }
@@ -124,19 +124,24 @@ pub(super) fn may_set_first_keys(
         .get(&local_node)
         .map_or("", |record| record.address.as_str());
 
-    let mut storage = Vec::new();
-    let mut others = Vec::new();
+    let mut storage_encrypts = Vec::new();
+    let mut other_encrypts = Vec::new();
     for (node, record) in &state.nodes {
         if record.role == StoredRole::Storage {
-            storage.push(encrypting.contains(node));
+            storage_encrypts.push(encrypting.contains(node));
         }
         if *node != local_node
             && !(scope == MemberScope::Machine && is_same_machine(&record.address, local_address))
         {
-            others.push(encrypting.contains(node));
+            other_encrypts.push(encrypting.contains(node));
         }
     }
 
-    storage.iter().filter(|encrypts| **encrypts).count() * 2 > storage.len()
-        && (others.is_empty() || others.contains(&true))
+    storage_encrypts
+        .iter()
+        .filter(|encrypts| **encrypts)
+        .count()
+        * 2
+        > storage_encrypts.len()
+        && (other_encrypts.is_empty() || other_encrypts.contains(&true))
 }

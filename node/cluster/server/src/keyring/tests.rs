@@ -86,7 +86,7 @@ fn links_are_encrypted_if_a_flag_a_token_or_stored_keys_ask_for_it() {
         let ring = keyring(dir.path(), mtls);
         let is_stale = !matches!(way, KeySource::Restarts { .. });
         if is_stale {
-            std::fs::write(dir.path().join(TOKEN), "of a cluster that is gone").unwrap();
+            std::fs::write(dir.path().join(TOKEN_FILE), "of a cluster that is gone").unwrap();
         }
         let secured = ring.secure(keys.as_ref(), way);
         assert_eq!(
@@ -152,7 +152,7 @@ fn a_node_joins_with_the_token_on_its_machine_even_if_it_was_given_an_older_one(
     let secret = |byte| ClusterSecret([byte; 32]);
     for left in [None, Some(secret(9))] {
         let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join(TOKEN);
+        let file = dir.path().join(TOKEN_FILE);
         // The newer token is in the node's own file, or in that of another node.
         if left.is_none() {
             std::fs::write(&file, token::encode(&secret(9))).unwrap();
@@ -196,7 +196,7 @@ fn the_token_file_is_private_and_outlives_an_interrupted_start() {
     let founder = keyring(dir.path(), given(None, true));
     founder.secure(None, KeySource::Bootstraps).unwrap();
     founder.store_token(None).unwrap();
-    let file = dir.path().join(TOKEN);
+    let file = dir.path().join(TOKEN_FILE);
     assert_eq!(
         std::fs::metadata(&file).unwrap().permissions().mode() & 0o777,
         0o600
@@ -230,12 +230,12 @@ fn a_token_that_no_cluster_has_accepted_leaves_nothing_behind() {
                 .unwrap()
                 .is_some()
         );
-        assert!(!dir.path().join(TOKEN).exists(), "{way:?}");
+        assert!(!dir.path().join(TOKEN_FILE).exists(), "{way:?}");
     }
     // The file alone does not turn encryption on.
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(
-        dir.path().join(TOKEN),
+        dir.path().join(TOKEN_FILE),
         token::encode(&ClusterSecret([3; 32])),
     )
     .unwrap();
@@ -310,7 +310,7 @@ fn a_node_is_permissive_only_in_a_cluster_that_has_no_keys() {
             "{way:?}"
         );
         ring.store_token(keys.as_ref()).unwrap();
-        assert_eq!(dir.path().join(TOKEN).exists(), !expected, "{way:?}");
+        assert_eq!(dir.path().join(TOKEN_FILE).exists(), !expected, "{way:?}");
     }
 }
 
@@ -328,8 +328,8 @@ fn a_permissive_node_signs_gossip_like_an_open_one_until_the_cluster_has_keys() 
         .secure(None, KeySource::Restarts { alone: false })
         .unwrap()
         .unwrap();
-    let open = ClusterKeys::open_key(ClusterId(7));
-    ring.gossip(ClusterId(7), None);
+    let open = ClusterKeys::non_secret_key(ClusterId(7));
+    ring.gossip_keys(ClusterId(7), None);
     ring.mark_keys_current();
     ring.refresh_certificate(&secured, None).unwrap();
     assert_eq!(

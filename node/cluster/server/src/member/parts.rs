@@ -131,16 +131,21 @@ pub(super) fn start_gossip(
         .take(MAX_SEEDS)
         .collect();
 
-    let start = u64::try_from(clock::wall().as_micros()).unwrap_or(1);
+    let node_start = u64::try_from(clock::wall().as_micros()).unwrap_or(1);
     let keys = match joined.local.peers.secured() {
         Some(_) => joined
             .local
             .keyring
-            .gossip(joined.cluster()?, state.keys.as_ref()),
+            .gossip_keys(joined.cluster()?, state.keys.as_ref()),
         None => ClusterKeys::from_cluster_id(joined.cluster()?),
     };
-    let mut settings =
-        MembershipConfig::new(&config.cluster, keys, node, start, joined.address.gossip);
+    let mut settings = MembershipConfig::new(
+        &config.cluster,
+        keys,
+        node,
+        node_start,
+        joined.address.gossip,
+    );
     settings.foreign = joined.local.peers.foreign_contacts().clone();
     settings.links = Some(joined.local.peers.reach());
 

@@ -52,7 +52,7 @@ pub struct GroupDriver {
 impl GroupDriver {
     /// Follows the table until the tasks stop.
     pub async fn run(self) {
-        let mut nodes = LivenessTracker::new(LivenessConfig::default());
+        let mut liveness = LivenessTracker::new(LivenessConfig::default());
         let mut changes = self.joined.groups().changes();
         // Groups whose last step has not ended. The other groups take their steps meanwhile.
         let busy: Arc<Mutex<BTreeSet<GroupId>>> = Arc::default();
@@ -61,7 +61,7 @@ impl GroupDriver {
 
         loop {
             let state = self.joined.meta.state();
-            self.gossip.observe(&mut nodes, &state);
+            self.gossip.observe(&mut liveness, &state);
             let mut transfers_left = self.limits.transfers;
             let skewed = skewed_clocks(&self.joined, &state);
 
@@ -86,8 +86,8 @@ impl GroupDriver {
                 }
 
                 let limits = CatchUpLimits {
-                    nodes: &nodes,
-                    caught_up: self.limits.caught_up,
+                    liveness: &liveness,
+                    max_lag: self.limits.caught_up,
                     now,
                 };
                 let seen = self.observe_group(&status, row);
@@ -139,7 +139,7 @@ impl GroupDriver {
                 self.spawn_step(group, &busy, async move {
                     // A mere preference does not justify a move to a slow node.
                     if let Some(target) = transfer.filter(|_| is_preference)
-                        && !driver.leadership.is_prompt(group, target.node).await
+                        && !driver.leadership.accepts_promptly(group, target.node).await
                     {
                         return backoff.lock().postpone(target, clock::monotonic());
                     }

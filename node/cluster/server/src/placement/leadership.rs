@@ -97,7 +97,7 @@ impl GroupLeadership {
 
     /// Whether the node can take the group, and is not slow. Only a hand-over that cannot wait goes
     /// to a slow node.
-    pub(super) async fn is_prompt(&self, group: GroupId, to: NodeId) -> bool {
+    pub(super) async fn accepts_promptly(&self, group: GroupId, to: NodeId) -> bool {
         self.accepts(group, to, PROMPT_RESPONSE_TIMEOUT).await
     }
 
@@ -170,14 +170,14 @@ impl GroupLeadership {
 
     /// Hands over all groups that this node leads to nodes that can lead at once. A group without
     /// such a node stays.
-    pub async fn leave_all(&self) {
+    pub async fn hand_over_all(&self) {
         let led = self
             .joined
             .groups()
             .statuses()
             .into_iter()
             .filter(GroupStatus::is_leader);
-        futures_util::future::join_all(led.map(|status| self.leave(status))).await;
+        futures_util::future::join_all(led.map(|status| self.hand_over_to_best(status))).await;
     }
 
     /// Hands over all groups of a node that is about to stop, and waits until no group needs it.
@@ -200,16 +200,18 @@ impl GroupLeadership {
             }
 
             futures_util::future::join_all(
-                groups.into_iter().map(|group| self.leave_until_done(group)),
+                groups
+                    .into_iter()
+                    .map(|group| self.hand_over_until_done(group)),
             )
             .await;
-            self.wait_for_child().await;
+            self.wait_for_running_split().await;
         }
     }
 
     /// Waits briefly for a split that has just happened here to finish, because its child is about
     /// to elect this node.
-    async fn wait_for_child(&self) {
+    async fn wait_for_running_split(&self) {
         let has_split = |parent: HashRange| {
             self.joined
                 .groups()
@@ -232,12 +234,12 @@ impl GroupLeadership {
     ///
     /// On a busy machine, the other replicas may have been unresponsive for too long to lead
     /// immediately.
-    async fn leave_until_done(&self, group: GroupId) {
+    async fn hand_over_until_done(&self, group: GroupId) {
         let mut changes = self.joined.groups().changes();
         let status = || self.joined.groups().status(group);
         loop {
             if let Some(status) = status().filter(GroupStatus::is_leader) {
-                self.leave(status).await;
+                self.hand_over_to_best(status).await;
             }
             if !status().is_some_and(|status| self.needs_this_node(&status))
                 || !wait_for_change(&self.joined, &mut changes).await
@@ -274,7 +276,7 @@ impl GroupLeadership {
     }
 
     /// Hands one group over to the best successor that accepts it, if there is one.
-    async fn leave(&self, status: GroupStatus) {
+    async fn hand_over_to_best(&self, status: GroupStatus) {
         let decides_alone = status
             .voters
             .iter()

@@ -169,13 +169,13 @@ impl PlacementPlanner {
             if moves_wait {
                 None
             } else {
-                self.next_row(state, members)
+                self.next_move(state, members)
             }
         })
     }
 
     /// Returns the next move, unless too many groups are moving.
-    fn next_row(&self, state: &MetaState, members: &[PlacementNode]) -> Option<MetaCommand> {
+    fn next_move(&self, state: &MetaState, members: &[PlacementNode]) -> Option<MetaCommand> {
         let settings = state.settings.as_ref()?;
         let moving = state
             .partitions

@@ -126,7 +126,7 @@ pub(super) fn observed(status: &GroupStatus, row: &PartitionRecord) -> ObservedG
 
     // A replica that does not respond, or is missing old entries, gets neither a vote nor the
     // leadership, however few they are.
-    let behind: BTreeMap<_, _> = status
+    let lag_by_node: BTreeMap<_, _> = status
         .members
         .iter()
         .filter(|(replica, _)| is_keeping_up(status, **replica))
@@ -140,7 +140,7 @@ pub(super) fn observed(status: &GroupStatus, row: &PartitionRecord) -> ObservedG
         incoming,
         learners,
         leader: status.leader.map(|(_, node)| node),
-        lag: behind,
+        lag: lag_by_node,
         holders,
         uncommitted: !status.is_membership_committed,
         in_flight: None,

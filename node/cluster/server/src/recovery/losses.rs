@@ -55,7 +55,7 @@ pub(crate) fn losses(
         let replicas = surviving_replicas(reports, group);
         let latest = replicas
             .iter()
-            .max_by_key(|(candidate, report)| (candidate.last, report.modulus));
+            .max_by_key(|(candidate, report)| (candidate.last_entry, report.modulus));
         let placed = || row.into_iter().flat_map(|row| &row.replicas);
         let fate = group_fate(row, &replicas, latest.map(|(_, report)| *report));
 
@@ -68,10 +68,10 @@ pub(crate) fn losses(
                 // No replica is needed: the parent's has these keys. It splits again if the table
                 // has the child, or waits for it.
                 (Some(range), _) if fate == GroupFate::Gone || row.is_none() => {
-                    let is_due = row.is_some() || is_running_child(state, partition);
+                    let will_split_again = row.is_some() || is_running_child(state, partition);
                     let survivor = parent
                         .and_then(|parent| losses.alone.get(&GroupId::Partition(parent)).copied());
-                    if is_due && let Some(survivor) = survivor {
+                    if will_split_again && let Some(survivor) = survivor {
                         losses.alone.insert(group, survivor);
                     }
                     ranges.insert(partition, range);
@@ -150,10 +150,10 @@ fn group_fate(
         let voters = placed.filter(|placed| !placed.learner);
         vec![voters.map(|placed| placed.node).collect()]
     };
-    let electorates = latest.map_or_else(voters, GroupReport::voter_sets);
+    let voter_sets = latest.map_or_else(voters, GroupReport::voter_sets);
 
     let candidates: Vec<_> = replicas.iter().map(|(candidate, _)| *candidate).collect();
-    decide(&electorates, &candidates)
+    decide(&voter_sets, &candidates)
 }
 
 /// Returns the replicas of `group` on the nodes that have reported, each with its report.
@@ -168,7 +168,7 @@ fn surviving_replicas(
         (
             RemainingReplica {
                 node,
-                last: (report.last_term, report.last_log),
+                last_entry: (report.last_term, report.last_log),
             },
             report,
         )
@@ -183,10 +183,13 @@ fn choose_survivor(
     reports: &BTreeMap<NodeId, StatusReport>,
     fallback: NodeId,
 ) -> Option<(NodeId, ReplicaId)> {
-    let last = replicas.iter().map(|(candidate, _)| candidate.last).max();
+    let last = replicas
+        .iter()
+        .map(|(candidate, _)| candidate.last_entry)
+        .max();
     let mut most_recent = replicas
         .iter()
-        .filter(|(candidate, _)| Some(candidate.last) == last)
+        .filter(|(candidate, _)| Some(candidate.last_entry) == last)
         .map(|(candidate, _)| candidate.node);
     let node = most_recent
         .find(|node| !reports[node].is_corrupt())
@@ -241,7 +244,7 @@ impl RecoveryLosses {
             // has such an id.
             fresh_from: state
                 .next_replica
-                .saturating_add(callboard_machine::limits::REPLICAS_FORGOTTEN / 2),
+                .saturating_add(callboard_machine::limits::REPLICA_IDS_SKIPPED_BY_RECOVERY / 2),
             proposed: false,
         }
     }

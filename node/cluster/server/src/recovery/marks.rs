@@ -33,7 +33,7 @@ impl RecoveryMarks {
         let generation_file = dir.join(GENERATION_FILE);
         let context = || format!("read {}", generation_file.display());
         let line = read_line(&generation_file).with_context(context)?;
-        let recovery = read_marks(dir)
+        let recovery = read_pending_recovery(dir)
             .with_context(|| format!("read {}", dir.join(RECOVERY_FILE).display()))?;
         let highest_seen = line
             .map(|line| line.parse::<u64>())
@@ -109,7 +109,7 @@ pub fn superseded_text(generation: u64, highest_seen: u64) -> String {
 }
 
 /// Reads the recovery in which the node takes part, if that is not complete.
-pub fn read_marks(dir: &Path) -> io::Result<Option<wire::Recovery>> {
+pub fn read_pending_recovery(dir: &Path) -> io::Result<Option<wire::Recovery>> {
     read_recovery(&dir.join(RECOVERY_FILE))
 }
 
@@ -121,7 +121,7 @@ pub fn read_recovery(file: &Path) -> io::Result<Option<wire::Recovery>> {
     };
 
     let message =
-        checksum::open_bytes(&bytes).and_then(|bytes| bytes.strip_prefix(&[FORMAT_MARKER]));
+        checksum::unseal_bytes(&bytes).and_then(|bytes| bytes.strip_prefix(&[FORMAT_MARKER]));
     wire::Recovery::decode(message.ok_or_else(checksum::CorruptFile::checksum_mismatch)?)
         .map(Some)
         .map_err(io::Error::other)

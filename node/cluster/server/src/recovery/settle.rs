@@ -17,7 +17,8 @@ use callboard_proto::calls as wire;
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
 
 use super::marks::{
-    RECOVERY_FILE, RecoveryMarks, read_marks, survivor_group, write_generation, write_recovery,
+    RECOVERY_FILE, RecoveryMarks, read_pending_recovery, survivor_group, write_generation,
+    write_recovery,
 };
 use crate::store::OpenedStore;
 
@@ -76,7 +77,7 @@ async fn update_recovery_file(
     remaining: Option<wire::Recovery>,
 ) -> io::Result<()> {
     let dir = dir.to_owned();
-    let replaced = spawn_blocking(move || match (read_marks(&dir)?, remaining) {
+    let replaced = spawn_blocking(move || match (read_pending_recovery(&dir)?, remaining) {
         (Some(stored), Some(remaining)) if stored.generation == generation => {
             write_recovery(&dir.join(RECOVERY_FILE), &remaining)
         }

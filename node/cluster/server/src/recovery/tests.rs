@@ -12,7 +12,7 @@ use callboard_proto::calls as wire;
 use callboard_raft::ReplicaRole;
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
 
-use super::marks::{RECOVERY_FILE, read_marks, write_recovery};
+use super::marks::{RECOVERY_FILE, read_pending_recovery, write_recovery};
 use super::settle::next_command;
 use super::*;
 use crate::corrupt_data::redundancy::{DrainStage, can_spare};
@@ -98,15 +98,15 @@ fn left(state: &MetaState, nodes: &[u64]) -> BTreeMap<NodeId, StatusReport> {
                 .map(|placed| ReplicaReport {
                     replica: placed.replica,
                     node: placed.node,
-                    votes: true,
-                    incoming: false,
+                    is_voter: true,
+                    is_incoming_voter: false,
                     last_contact: None,
                     matched: 0,
                     transfer: None,
                 })
                 .collect(),
             is_joint: false,
-            expected: None,
+            expected_index: None,
             restricted: false,
             modulus: None,
         });
@@ -369,11 +369,15 @@ async fn of_two_recoveries_that_are_asked_for_at_once_a_node_takes_one() {
         participant.accept_proposal(&proposal(8)).await,
         Err(Error::InProgress)
     ));
-    assert_eq!(read_marks(dir.path()).unwrap(), None, "nothing has begun");
+    assert_eq!(
+        read_pending_recovery(dir.path()).unwrap(),
+        None,
+        "nothing has begun"
+    );
     assert!(!participant.begin(8).await.unwrap());
     assert!(participant.begin(7).await.unwrap() && participant.begin(7).await.unwrap());
     assert_eq!(
-        read_marks(dir.path()).unwrap(),
+        read_pending_recovery(dir.path()).unwrap(),
         Some(wire::Recovery {
             proposed: false,
             ..proposal(7)
@@ -419,13 +423,13 @@ fn a_changed_bit_in_the_file_of_a_recovery_is_noticed() {
         found(&[1]).unwrap().to_wire(&five()),
     );
     write_recovery(&file, &recovery).unwrap();
-    assert_eq!(read_marks(dir.path()).unwrap(), Some(recovery));
+    assert_eq!(read_pending_recovery(dir.path()).unwrap(), Some(recovery));
     let sealed = std::fs::read(&file).unwrap();
     for bit in 0..sealed.len() * 8 {
         let mut changed = sealed.clone();
         changed[bit / 8] ^= 1 << (bit % 8);
         std::fs::write(&file, changed).unwrap();
-        assert!(read_marks(dir.path()).is_err(), "bit {bit}");
+        assert!(read_pending_recovery(dir.path()).is_err(), "bit {bit}");
     }
 }
 

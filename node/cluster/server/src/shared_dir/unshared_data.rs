@@ -79,7 +79,7 @@ fn find_dirs_with_data(nodes: &Path) -> anyhow::Result<BTreeSet<PathBuf>> {
             continue;
         }
 
-        match data_dir::holds_data(&path, callboard_raft::held_groups) {
+        match data_dir::has_partition_replicas(&path, callboard_raft::held_groups) {
             Ok(true) => drop(found.insert(path)),
             Ok(false) => {}
             Err(error) => {

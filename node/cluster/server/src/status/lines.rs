@@ -269,12 +269,12 @@ impl ClusterSurvey {
             .filter(|report| report.presence != NodePresence::Down);
         let report = self.reports.get(&node);
 
-        let count_partitions = |count: &dyn Fn(&GroupReport) -> bool| -> Option<usize> {
+        let count_partitions = |is_counted: &dyn Fn(&GroupReport) -> bool| -> Option<usize> {
             let partitions = report?
                 .groups
                 .iter()
                 .filter(|group| holds_actors(group.group));
-            Some(partitions.filter(|group| count(group)).count())
+            Some(partitions.filter(|group| is_counted(group)).count())
         };
         let is_placed = |(partition, row): &(&PartitionId, &PartitionRecord)| {
             partition.holds_actors() && row.replica_on(node).is_some()
@@ -361,7 +361,7 @@ impl ClusterSurvey {
             .partitions
             .iter()
             .filter(|(partition, _)| partition.holds_actors());
-        rows.map(|(partition, row)| self.group(GroupId::Partition(*partition), row))
+        rows.map(|(partition, row)| self.group_line(GroupId::Partition(*partition), row))
             .collect()
     }
 
@@ -373,21 +373,21 @@ impl ClusterSurvey {
             .values()
             .filter_map(|report| report.group(GroupId::Partition(parent.partition)));
         let has_split = replicas.any(|replica| replica.modulus > Some(parent.modulus));
-        has_split.then(|| self.group(GroupId::Partition(parent.child()), row))
+        has_split.then(|| self.group_line(GroupId::Partition(parent.child()), row))
     }
 
     /// Returns the line of the registry's group, or `None` if it does not exist yet.
     pub fn registry(&self) -> Option<GroupLine> {
         let row = self.state.partitions.get(&PartitionId::REGISTRY)?;
-        Some(self.group(GroupId::Partition(PartitionId::REGISTRY), row))
+        Some(self.group_line(GroupId::Partition(PartitionId::REGISTRY), row))
     }
 
     /// The meta group. It has a leader, but no owner.
     pub fn meta(&self) -> GroupLine {
-        self.group(GroupId::Meta, &self.state.meta)
+        self.group_line(GroupId::Meta, &self.state.meta)
     }
 
-    fn group(&self, group: GroupId, row: &PartitionRecord) -> GroupLine {
+    fn group_line(&self, group: GroupId, row: &PartitionRecord) -> GroupLine {
         let group_report =
             |(node, report): (&NodeId, &StatusReport)| Some((*node, report.group(group)?.clone()));
         let reports: BTreeMap<NodeId, GroupReport> =
@@ -398,14 +398,14 @@ impl ClusterSurvey {
             .filter_map(|(node, report)| Some((report.epoch?, *node)))
             .max();
         let owner = owner.or_else(|| self.gossiped_owner(group));
-        let leading = leader.and_then(|leader| reports.get(&leader));
+        let leader_report = leader.and_then(|leader| reports.get(&leader));
 
         let seat_for = |node: NodeId, replica: ReplicaId| {
-            let member = leading?
+            let member = leader_report?
                 .members
                 .iter()
                 .find(|member| (member.node, member.replica) == (node, replica))?;
-            Some(if member.votes || member.incoming {
+            Some(if member.is_voter || member.is_incoming_voter {
                 ReplicaSeat::Voter
             } else {
                 ReplicaSeat::Learner
@@ -435,7 +435,9 @@ impl ClusterSurvey {
         });
         let is_placed =
             |replica: ReplicaId| row.replicas.iter().any(|placed| placed.replica == replica);
-        let unplanned = leading.into_iter().flat_map(|leading| &leading.members);
+        let unplanned = leader_report
+            .into_iter()
+            .flat_map(|leader_report| &leader_report.members);
         let unplanned = unplanned
             .filter(|member| !is_placed(member.replica))
             .map(|member| line(member.node, member.replica, None));
@@ -448,9 +450,9 @@ impl ClusterSurvey {
             replicas: planned.chain(unplanned).collect(),
             version: row.version,
             settled: row.settled,
-            last_log: leading.map(|report| report.last_log),
-            applied: leading.map(|report| report.applied),
-            lease_age: leading.and_then(|report| report.quorum_ack),
+            last_log: leader_report.map(|report| report.last_log),
+            applied: leader_report.map(|report| report.applied),
+            lease_age: leader_report.and_then(|report| report.quorum_ack),
         }
     }
 
@@ -475,7 +477,7 @@ impl ClusterSurvey {
             .placement_rows()
             .filter(|(_, row)| !row.is_settled());
         moving
-            .map(|(group, row)| self.move_line(self.group(group, row)))
+            .map(|(group, row)| self.move_line(self.group_line(group, row)))
             .collect()
     }
 
@@ -530,16 +532,16 @@ impl ClusterSurvey {
         let nodes = self.nodes();
         let count = |state| nodes.iter().filter(|line| line.state == state).count();
         let health = self.health();
-        let sizes = health
+        let voter_counts = health
             .groups
             .iter()
-            .flat_map(|group| &group.electorates)
+            .flat_map(|group| &group.voter_sets)
             .map(BTreeSet::len);
         let voters = health
             .groups
             .iter()
             .flat_map(|group| &group.replicas)
-            .filter(|replica| replica.votes);
+            .filter(|replica| replica.is_voter);
         let is_storage = |record: &&NodeRecord| record.role == StoredRole::Storage;
         let lines = self
             .partitions()
@@ -594,7 +596,7 @@ impl ClusterSurvey {
                 .filter(|group| !group.has_majority)
                 .map(|group| group.group)
                 .collect(),
-            fewest_voters: sizes.min().unwrap_or(0),
+            fewest_voters: voter_counts.min().unwrap_or(0),
         }
     }
 }

@@ -22,7 +22,7 @@ pub type ProblemLister = Box<dyn Fn(&NodeProblems) + Send + Sync>;
 pub struct OwnProblemWatch {
     pub joined: Arc<JoinedNode>,
     pub gossip: GossipHandle,
-    pub list_others: ProblemLister,
+    pub list_other_problems: ProblemLister,
 }
 
 impl OwnProblemWatch {
@@ -45,15 +45,15 @@ impl OwnProblemWatch {
 
     fn refresh_problems(&self) {
         let problems = self.joined.tasks().problems();
-        (self.list_others)(problems);
-        problems.set(kinds::UNSAFE_SETTING, self.unsynced_log());
+        (self.list_other_problems)(problems);
+        problems.set(kinds::UNSAFE_SETTING, self.unsynced_log_problem());
 
         let has_problems = !problems.list().is_empty() || self.has_blocked_link();
         self.gossip
             .publish(|announcement| announcement.has_problems = has_problems);
     }
 
-    fn unsynced_log(&self) -> Option<Problem> {
+    fn unsynced_log_problem(&self) -> Option<Problem> {
         let is_unsafe =
             !self.joined.local.config.sync_log && !self.joined.groups().partitions().is_empty();
         let description = "the log is not synced, so a power cut loses acknowledged writes";

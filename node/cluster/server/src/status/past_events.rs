@@ -24,7 +24,7 @@ const PAST_EVENTS_FILE: &str = "past-events";
 /// anyway.
 const SAVE_INTERVAL: Duration = Duration::from_millis(1_200);
 
-static NOT_SAVED: RepeatedLine = RepeatedLine::new();
+static SAVE_WARNING_LIMITER: RepeatedLine = RepeatedLine::new();
 
 /// The file with the past events of one node.
 pub struct PastEventFile {
@@ -97,7 +97,7 @@ impl PastEventFile {
         match written.unwrap_or_else(|join_error| Err(join_error.into())) {
             Ok(()) => self.saved = Some(listed),
             Err(error) => {
-                if NOT_SAVED.record().is_some() {
+                if SAVE_WARNING_LIMITER.record().is_some() {
                     tracing::warn!(
                         file = %self.path.display(),
                         %error,

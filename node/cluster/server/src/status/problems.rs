@@ -203,7 +203,7 @@ impl ProblemSearch<'_> {
         };
 
         let voters: BTreeSet<NodeId> = waiting()
-            .flat_map(|group| &group.electorates)
+            .flat_map(|group| &group.voter_sets)
             .flatten()
             .copied()
             .collect();
@@ -351,7 +351,7 @@ impl ProblemSearch<'_> {
             .groups
             .iter()
             .flat_map(|group| &group.replicas)
-            .filter(|replica| replica.votes);
+            .filter(|replica| replica.is_voter);
         let flaws: BTreeSet<_> = voters
             .filter_map(|replica| Some((replica.node, replica.flaw?)))
             .collect();

@@ -192,7 +192,7 @@ fn dispatch<'a>(
         }),
         AdminRoute::SetSetting => call.run_with_body(&apis.configuration, settings::set),
         AdminRoute::DeleteSetting => call.run(&apis.configuration, settings::delete),
-        AdminRoute::ListKieValues => call.run(registry, kie::items),
+        AdminRoute::ListKieValues => call.run(registry, kie::list_values),
         AdminRoute::GetKieHistory => call.run(registry, kie::history),
         AdminRoute::SetKieValue => call.run_with_body(registry, kie::set),
         AdminRoute::DeleteKieValue => call.run(registry, kie::delete),

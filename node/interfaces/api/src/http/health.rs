@@ -13,11 +13,11 @@ use http::Response;
 pub fn healthz(
     phase: NodePhase,
     app: &AppView,
-    own_id: &str,
+    local_app_id: &str,
     query: Option<&str>,
 ) -> Response<Body> {
     if let Some(app_id) = query.and_then(requested_app_id) {
-        return if app_id == own_id {
+        return if app_id == local_app_id {
             no_content()
         } else {
             ApiError::new(ApiCode::HealthAppIdNotMatch, "dapr app-id does not match")

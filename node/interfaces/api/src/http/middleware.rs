@@ -21,8 +21,8 @@ use callboard_handler::path::RouteError;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, text};
 use callboard_http::observed::ReadFrame;
-use callboard_http::server::{ConnectionTransport, OpenCount, ServedResponse};
-use callboard_http::sites::{LinkUse, SiteRules};
+use callboard_http::server::{ConnectionTransport, OpenGuard, ServedResponse};
+use callboard_http::sites::{CrossSiteLinks, SiteRules};
 use callboard_http::trace_context;
 use callboard_http::trace_context::TraceContext;
 use callboard_invoke::target::{self, RequestedTarget};
@@ -81,8 +81,8 @@ impl ApiMiddleware {
         let (exchange, checked) = self.check_request(request, client);
         let response = match checked {
             Ok((routed, request, None)) => dispatch(routed, request).await,
-            Ok((routed, request, run)) => {
-                Box::pin(pipeline::finish(run, routed, request, dispatch)).await
+            Ok((routed, request, pipeline_run)) => {
+                Box::pin(pipeline::finish(pipeline_run, routed, request, dispatch)).await
             }
             Err(refusal) => *refusal,
         };
@@ -100,7 +100,7 @@ impl ApiMiddleware {
         let (mut head, incoming) = request.into_parts();
 
         // An alias changes the path, so this comes before the route and the rights are decided.
-        let run = pipeline::begin(&self.admission, &mut head, client);
+        let pipeline_run = pipeline::begin(&self.admission, &mut head, client);
         let routed = self.find_route(&head);
 
         // An import may contain values that were stored under a larger limit. An upload may be a
@@ -152,7 +152,7 @@ impl ApiMiddleware {
             Some(refusal) => Err(Box::new(refusal)),
             None => self.check_admitted(&mut exchange, &mut request, client, &routed),
         };
-        (exchange, checked.map(|()| (routed, request, run)))
+        (exchange, checked.map(|()| (routed, request, pipeline_run)))
     }
 
     /// Returns the route of a request, among those that the configuration offers.
@@ -182,7 +182,7 @@ impl ApiMiddleware {
         F: Future<Output = Response<Body>>,
     {
         let (mut head, body) = request.into_parts();
-        let run = pipeline::begin(&self.admission, &mut head, client);
+        let pipeline_run = pipeline::begin(&self.admission, &mut head, client);
         let routed = route::route(&head.method, head.uri.path());
         if !matches!(routed, Ok(ApiRoute::Admin(_))) {
             return text(StatusCode::NOT_FOUND, "the cluster API has no such request");
@@ -196,7 +196,7 @@ impl ApiMiddleware {
             return *refusal;
         }
 
-        pipeline::finish(run, routed, request, dispatch).await
+        pipeline::finish(pipeline_run, routed, request, dispatch).await
     }
 
     /// Checks that the caller may use the route, and logs a change of the cluster with its caller.
@@ -318,7 +318,7 @@ struct ApiExchange {
     trace: Option<TraceContext>,
     cors: Option<CorsVerdict>,
     record: HttpRequestRecord,
-    slot: Option<OpenCount>,
+    slot: Option<OpenGuard>,
     /// The body of the request counts until the head of the response is there.
     _memory: Arc<HeldMemory>,
 }
@@ -437,15 +437,15 @@ fn accept_trace(
 }
 
 /// Decides whether a link on another site may lead to this request.
-fn link_use(routed: &Result<ApiRoute, RouteError>, head: &Parts) -> LinkUse {
+fn link_use(routed: &Result<ApiRoute, RouteError>, head: &Parts) -> CrossSiteLinks {
     match routed {
         Ok(ApiRoute::Invoke) if head.method == Method::OPTIONS && !calls_app(head) => {
-            LinkUse::Allowed
+            CrossSiteLinks::Allowed
         }
         // These requests run an app's code, whatever their method is.
-        Ok(ApiRoute::Invoke) => LinkUse::Refused,
-        Ok(ApiRoute::Block(route)) if route.as_dyn().runs_app_code() => LinkUse::Refused,
-        _ => LinkUse::Allowed,
+        Ok(ApiRoute::Invoke) => CrossSiteLinks::Refused,
+        Ok(ApiRoute::Block(route)) if route.as_dyn().runs_app_code() => CrossSiteLinks::Refused,
+        _ => CrossSiteLinks::Allowed,
     }
 }
 

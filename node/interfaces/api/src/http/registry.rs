@@ -18,8 +18,8 @@ use callboard_http::body::Body;
 use callboard_http::compression::{accepts_gzip, gzip};
 use callboard_http::error::text;
 use callboard_http::grpc::{Code, GrpcStatus};
-use callboard_http::server::{OpenCount, RequestHandler, ResponseFuture, ServedResponse};
-use callboard_http::sites::{LinkUse, SiteRules};
+use callboard_http::server::{OpenGuard, RequestHandler, ResponseFuture, ServedResponse};
+use callboard_http::sites::{CrossSiteLinks, SiteRules};
 use callboard_registry_core::engine_ports::EnginePort;
 use callboard_registry_core::{ErrorCode, RegistryRequest, refusal};
 use callboard_registry_server::{NacosConnection, RegistryAudience, ServiceRegistry};
@@ -103,7 +103,7 @@ impl RegistryApi {
     }
 
     /// Admits a request, or returns `None` if the node or this client has too many in progress.
-    fn admit(&self, headers: &HeaderMap) -> Option<OpenCount> {
+    fn admit(&self, headers: &HeaderMap) -> Option<OpenGuard> {
         let slot = self.admission.admit(&classes::REGISTRY)?;
         let client = self.registry.client_key(self.client, headers);
         Some(slot.holding(self.clients.try_acquire(client)?))
@@ -115,7 +115,7 @@ impl RequestHandler for RegistryApi {
         Box::pin(self.serve_request(request))
     }
 
-    fn connected(&self, client: SocketAddr) -> Self {
+    fn for_client(&self, client: SocketAddr) -> Self {
         Self {
             client: client.ip(),
             ..self.clone()
@@ -130,7 +130,9 @@ impl RegistryApi {
         let (head, body) = request.into_parts();
         let (body, _until_response) = Body::received(body, head.version, MAX_BODY);
 
-        let site_refusal = self.sites.refusal(self.client, &head, LinkUse::Allowed);
+        let site_refusal = self
+            .sites
+            .refusal(self.client, &head, CrossSiteLinks::Allowed);
         let response = match (&slot, site_refusal) {
             (None, _) => overloaded().into_response(),
             (Some(_), Some(refusal)) => text(StatusCode::FORBIDDEN, refusal.to_string()),
@@ -175,8 +177,8 @@ impl RequestHandler for NacosApi {
         Box::pin(self.serve_request(request))
     }
 
-    fn connected(&self, client: SocketAddr) -> Self {
-        self.api.connected(client).for_nacos()
+    fn for_client(&self, client: SocketAddr) -> Self {
+        self.api.for_client(client).for_nacos()
     }
 }
 

@@ -3,9 +3,9 @@
 use callboard_actors::PartitionOwners;
 use callboard_cluster::status::{ClusterSummary, group_name};
 use callboard_cluster::{ClusterMember, STORE};
-use callboard_os::disk_space::{directory_size, free_bytes};
+use callboard_os::disk_space::{directory_size, free_and_total_bytes};
 use callboard_raft::{GroupStatus, ReplicaRole};
-use callboard_telemetry::metrics::computed_by;
+use callboard_telemetry::metrics::computed_with_labels;
 use callboard_types::GroupId;
 use prometheus::proto::MetricFamily;
 use prometheus::proto::MetricType::GAUGE;
@@ -14,13 +14,13 @@ use prometheus::proto::MetricType::GAUGE;
 /// cluster by this node's last survey.
 pub(super) fn health_metrics(member: &ClusterMember) -> Vec<MetricFamily> {
     let gauge = |name: &str, help: &str, value: Option<f64>| {
-        computed_by(GAUGE, name, help, value.map(|sample| ([], sample)))
+        computed_with_labels(GAUGE, name, help, value.map(|sample| ([], sample)))
     };
     let summary = member.recent_summary();
     let dir = &member.joined.local.dir;
     let from_summary =
         |count: fn(&ClusterSummary) -> usize| summary.as_ref().map(|summary| count(summary) as f64);
-    let disk_space = free_bytes(dir);
+    let disk_space = free_and_total_bytes(dir);
     let sync = member.joined.groups().slowest_sync();
     let alarms = member.joined.groups().data_alarms();
     let has_lost_writes =
@@ -109,7 +109,7 @@ fn problem_metrics(member: &ClusterMember) -> MetricFamily {
         }
     }
 
-    computed_by(
+    computed_with_labels(
         GAUGE,
         "callboard_problems",
         "Problems of the whole cluster that the status lists.",
@@ -128,7 +128,7 @@ pub(super) fn replica_metrics(
     };
     let partition = |status: &GroupStatus| ("partition", group_name(status.group));
     let per_replica = |name, help, value: &dyn Fn(&GroupStatus) -> Option<f64>| {
-        computed_by(
+        computed_with_labels(
             GAUGE,
             name,
             help,
@@ -148,7 +148,7 @@ pub(super) fn replica_metrics(
     });
 
     vec![
-        computed_by(
+        computed_with_labels(
             GAUGE,
             "callboard_partition_role",
             "1, with the replica's role in its group as a label.",

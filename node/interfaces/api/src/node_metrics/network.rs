@@ -6,7 +6,7 @@ use callboard_base::clock;
 use callboard_network::gossip::GossipHandle;
 use callboard_network::mtls::{RenewalCounters, SecuredLinks};
 use callboard_network::peer::LinkCounts;
-use callboard_telemetry::metrics::{computed, computed_by};
+use callboard_telemetry::metrics::{computed, computed_with_labels};
 use prometheus::proto::MetricFamily;
 use prometheus::proto::MetricType::{COUNTER, GAUGE};
 
@@ -119,7 +119,7 @@ pub(super) fn link_metrics(count: LinkCounts) -> Vec<MetricFamily> {
 pub(super) fn certificate_metrics(secured: Option<&SecuredLinks>) -> Vec<MetricFamily> {
     let counter = |name: &str, help: &str, count: fn(&RenewalCounters) -> u64| {
         let count = secured.map(|secured| ([], count(secured.renewals()) as f64));
-        computed_by(
+        computed_with_labels(
             COUNTER,
             &format!("dapr_runtime_mtls_{name}_total"),
             help,
@@ -139,7 +139,7 @@ pub(super) fn certificate_metrics(secured: Option<&SecuredLinks>) -> Vec<MetricF
         "When the certificate of this node's links expires, in Unix time; 0 if it is not valid.";
 
     vec![
-        computed_by(
+        computed_with_labels(
             GAUGE,
             "callboard_certificate_expiry_timestamp_seconds",
             expiry_help,

@@ -299,7 +299,10 @@ pub fn non_state_components(resources: &Resources) -> impl Iterator<Item = Compo
     let pubsubs = resources
         .defined_pubsubs()
         .map(|pubsub| (pubsub.name.as_str(), pubsub.kind.as_str()));
-    let stores = resources.locks.iter().chain(&resources.configurations);
+    let stores = resources
+        .locks
+        .iter()
+        .chain(&resources.configuration_stores);
 
     secrets
         .chain(middleware)

@@ -95,14 +95,14 @@ impl RelayNetwork {
     /// Changes the conditions of one node. Nodes are numbered from 0, in the order in which they
     /// were added.
     pub fn set(&self, node: usize, conditions: LinkConditions) {
-        self.callers.nodes.lock()[node].set(conditions);
+        self.callers.nodes.lock()[node].set_conditions(conditions);
     }
 
     /// Changes the conditions of all nodes, including those that are added later.
     pub fn set_all(&self, conditions: LinkConditions) {
         *self.conditions.lock() = conditions;
         for node in self.callers.nodes.lock().iter() {
-            node.set(conditions);
+            node.set_conditions(conditions);
         }
     }
 }

@@ -85,7 +85,7 @@ impl NodeRelay {
     }
 
     /// Changes the conditions. Bytes already in flight keep their arrival time.
-    pub fn set(&self, conditions: LinkConditions) {
+    pub fn set_conditions(&self, conditions: LinkConditions) {
         self.conditions.send_replace(conditions);
     }
 
@@ -126,18 +126,18 @@ pub(super) fn transmit(
     length: usize,
     now: Instant,
 ) -> Instant {
-    let sent = from.map(|node| {
+    let sent_at = from.map(|node| {
         node.uplink
             .lock()
             .push(length, node.conditions().bandwidth, now)
     });
-    let received = to.map(|node| {
+    let received_at = to.map(|node| {
         node.downlink
             .lock()
             .push(length, node.conditions().bandwidth, now)
     });
 
-    sent.max(received).unwrap_or(now)
+    sent_at.max(received_at).unwrap_or(now)
 }
 
 /// One direction of a node's link. It sends bytes in the order in which they come.
@@ -242,7 +242,7 @@ pub(super) mod tests {
         let node = relay(limited(1));
         let now = Instant::now();
         transmit(Some(&node), None, 1_000, now);
-        node.set(LinkConditions::PERFECT);
+        node.set_conditions(LinkConditions::PERFECT);
         assert_eq!(transmit(Some(&node), None, 1_000, now), now);
     }
 }

@@ -264,7 +264,7 @@ mod tests {
         });
         let unblock = async {
             sleep(HOUR).await;
-            ends.callee.set(LinkConditions::PERFECT);
+            ends.callee.set_conditions(LinkConditions::PERFECT);
         };
         assert_eq!(tokio::join!(time_to_carry(&ends, 1), unblock).0, HOUR);
     }

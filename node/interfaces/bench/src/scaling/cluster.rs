@@ -268,12 +268,12 @@ impl<'a> RelayedCluster<'a> {
     /// Whether all nodes are up, each storage node has replicas, and nothing moves.
     async fn is_settled(&self) -> anyhow::Result<bool> {
         let status = self.get("status").await?;
-        let is_owned = status["partitions"]["unowned"]
+        let are_all_owned = status["partitions"]["unowned"]
             .as_array()
             .is_some_and(Vec::is_empty);
         if status["nodes"]["up"] != self.nodes.len()
             || deployment::is_changing(&status)
-            || !is_owned
+            || !are_all_owned
         {
             return Ok(false);
         }
@@ -290,11 +290,11 @@ impl<'a> RelayedCluster<'a> {
 
 /// Sends each request once. All must succeed.
 pub async fn send_once(
-    to: Arc<[SocketAddr]>,
+    servers: Arc<[SocketAddr]>,
     requests: Arc<[PreparedRequest]>,
     connections: usize,
 ) -> anyhow::Result<LoadOutcome> {
-    let plan = closed_loop(to, requests, connections, SEND_TIMEOUT);
+    let plan = closed_loop(servers, requests, connections, SEND_TIMEOUT);
     run_without_errors(LoadPlan {
         warm_up: Duration::ZERO,
         repeat: RepeatMode::Once,
@@ -305,14 +305,14 @@ pub async fn send_once(
 
 /// Plans a closed loop whose warm-up is a fifth of its duration.
 pub fn closed_loop(
-    to: Arc<[SocketAddr]>,
+    servers: Arc<[SocketAddr]>,
     requests: Arc<[PreparedRequest]>,
     connections: usize,
     duration: Duration,
 ) -> LoadPlan {
     let arrival = ArrivalModel::Closed;
     LoadPlan {
-        servers: to,
+        servers: servers,
         requests,
         connections,
         arrival,

@@ -58,14 +58,14 @@ pub async fn busiest_share(mut cluster: RelayedCluster<'_>) -> anyhow::Result<Sc
     let replicas = status["replicas"]
         .as_f64()
         .context("the status has no number of copies")?;
-    let actors = replicas * max_log_entry_share(&cluster, Scenario::ReadWrite).await?;
-    let store = replicas * max_log_entry_share(&cluster, Scenario::State).await?;
-    let even = replicas / MANY_NODES as f64;
+    let actors_share = replicas * max_log_entry_share(&cluster, Scenario::ReadWrite).await?;
+    let store_share = replicas * max_log_entry_share(&cluster, Scenario::State).await?;
+    let even_share = replicas / MANY_NODES as f64;
 
     Ok(ScalingCell {
-        figure: format!("{actors:.2}; {store:.2}"),
+        figure: format!("{actors_share:.2}; {store_share:.2}"),
         details: format!(
-            "actors; a spread store. Even: {even:.2}. {} partitions",
+            "actors; a spread store. Even: {even_share:.2}. {} partitions",
             status["partitions"]["total"]
         ),
     })
@@ -117,7 +117,7 @@ pub async fn split_wait(
     let turns = scenario::requests(Scenario::ReadWrite, &cluster.nodes[0].target)
         .context("the node has no app")?;
 
-    let load = || {
+    let run_load = || {
         run_without_errors(closed_loop(
             cluster.addresses(),
             turns.clone(),
@@ -132,7 +132,7 @@ pub async fn split_wait(
     };
 
     let before = partition_count().await?;
-    let baseline = load().await?;
+    let baseline = run_load().await?;
 
     let split = async {
         // Start the split after the warm-up has ended.
@@ -141,7 +141,7 @@ pub async fn split_wait(
             .put(&format!("partitions?count={}", 2 * before))
             .await
     };
-    let (splitting, ()) = tokio::try_join!(load(), split)?;
+    let (splitting, ()) = tokio::try_join!(run_load(), split)?;
     let after = partition_count().await?;
     ensure!(
         after == 2 * before,
@@ -293,15 +293,15 @@ async fn idle_rate(
     cluster.grow(BenchNodeRole::Gateway, gateways).await?;
     tokio::time::sleep(args.idle_after).await;
 
-    let total = || {
+    let total_bytes = || {
         let bytes = cluster
             .with_role(BenchNodeRole::Gateway)
             .map(|node| node.relay.bytes());
         bytes.map(|bytes| bytes.sent + bytes.received).sum::<u64>()
     };
-    let before = total();
+    let before = total_bytes();
     tokio::time::sleep(args.duration).await;
-    let traffic = total() - before;
+    let traffic = total_bytes() - before;
 
     let nodes = &cluster.get("status").await?["nodes"];
     ensure!(

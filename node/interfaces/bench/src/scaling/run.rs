@@ -46,7 +46,7 @@ pub fn run(args: &ScalingBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     let binaries: Vec<_> = std::iter::once(first)
         .chain(args.compare.iter().cloned())
         .collect();
-    let result = measurement::with_places(async |deployments| {
+    let result = measurement::with_deployments(async |deployments| {
         Ok(measure_rows(args, env, &binaries, deployments).await)
     })?;
     let Some(rows) = result else {
@@ -113,24 +113,28 @@ async fn measure_cell(
 ) -> anyhow::Result<ScalingCell> {
     // The network outlives the nodes. Otherwise they would warn about each other while they stop.
     let network = RelayNetwork::start().context("start the relays")?;
-    let cluster = |deployments| RelayedCluster::new(args, env, binary, &network, deployments);
+    let new_cluster = |deployments| RelayedCluster::new(args, env, binary, &network, deployments);
 
     let result = match row {
-        ScalingRow::Join => join::measure(args, cluster(&mut *deployments)?).await,
-        ScalingRow::Commit => round_trips::commit(args, cluster(&mut *deployments)?).await,
-        ScalingRow::Rested => round_trips::turn_after_idle(args, cluster(&mut *deployments)?).await,
+        ScalingRow::Join => join::measure(args, new_cluster(&mut *deployments)?).await,
+        ScalingRow::Commit => round_trips::commit(args, new_cluster(&mut *deployments)?).await,
+        ScalingRow::Rested => {
+            round_trips::turn_after_idle(args, new_cluster(&mut *deployments)?).await
+        }
         ScalingRow::GatewayTurn => {
-            round_trips::gateway_turn(args, cluster(&mut *deployments)?).await
+            round_trips::gateway_turn(args, new_cluster(&mut *deployments)?).await
         }
         ScalingRow::GatewayTurnEnd => {
-            round_trips::gateway_turn_end(args, cluster(&mut *deployments)?).await
+            round_trips::gateway_turn_end(args, new_cluster(&mut *deployments)?).await
         }
-        ScalingRow::Share => growth::busiest_share(cluster(&mut *deployments)?).await,
-        ScalingRow::Split => growth::split_wait(args, cluster(&mut *deployments)?).await,
+        ScalingRow::Share => growth::busiest_share(new_cluster(&mut *deployments)?).await,
+        ScalingRow::Split => growth::split_wait(args, new_cluster(&mut *deployments)?).await,
         ScalingRow::Bandwidth => {
-            growth::bandwidth_limited_turns(args, cluster(&mut *deployments)?).await
+            growth::bandwidth_limited_turns(args, new_cluster(&mut *deployments)?).await
         }
-        ScalingRow::IdleGateway => growth::idle_traffic(args, cluster(&mut *deployments)?).await,
+        ScalingRow::IdleGateway => {
+            growth::idle_traffic(args, new_cluster(&mut *deployments)?).await
+        }
         ScalingRow::Loopback => loopback_turns(args, env, binary, deployments).await,
     };
 

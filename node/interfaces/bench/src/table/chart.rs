@@ -92,9 +92,9 @@ pub fn svg(results: &TableResults) -> String {
 fn row_bars(results: &TableResults, row: BenchRow) -> Vec<(usize, f64, f64)> {
     (0..results.binaries.len())
         .filter_map(|binary| {
-            let h = results.median(row, binary, BenchFigure::H)?;
+            let cpu_in_h = results.median(row, binary, BenchFigure::H)?;
             let rate = results.median(row, binary, BenchFigure::Rate)?;
-            Some((binary, h, rate))
+            Some((binary, cpu_in_h, rate))
         })
         .collect()
 }

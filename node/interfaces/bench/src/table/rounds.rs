@@ -48,7 +48,7 @@ pub fn run(args: &TableBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     );
 
     let config_dir = tempfile::TempDir::new().context("make a folder for the proxies")?;
-    let outcome = measurement::with_places(async |deployments| {
+    let outcome = measurement::with_deployments(async |deployments| {
         measure(
             args,
             env,
@@ -158,14 +158,14 @@ async fn run_idle_rounds(
 
     for nodes in (0..args.rounds).flat_map(|_| binaries) {
         let started = Instant::now();
-        let count = nodes.processes.len() as f64;
+        let node_count = nodes.processes.len() as f64;
         let ((), cpu_usage) =
             usage::during(&nodes.processes, tokio::time::sleep(args.duration)).await;
         let (cpu_usage, memory) = cpu_usage
             .zip(usage::resident_memory(&nodes.processes))
             .context("a node has stopped")?;
 
-        let share = 100.0 * cpu_usage.time.div_duration_f64(started.elapsed()) / count;
+        let share = 100.0 * cpu_usage.time.div_duration_f64(started.elapsed()) / node_count;
         eprintln!(
             "{}, {}: {share:.2} %",
             row.title(),
@@ -173,7 +173,7 @@ async fn run_idle_rounds(
         );
         let figures = [
             (BenchFigure::CoreShare, share),
-            (BenchFigure::Megabytes, memory as f64 / 1e6 / count),
+            (BenchFigure::Megabytes, memory as f64 / 1e6 / node_count),
         ];
         results.add(row, nodes.binary, figures.into());
     }
@@ -276,7 +276,7 @@ async fn run_round(
         args.duration / 2,
     )
     .await?;
-    let h = proxy[&BenchFigure::Micros];
+    let proxy_micros = proxy[&BenchFigure::Micros];
     proxy.insert(BenchFigure::H, 1.0);
     results.add(BenchRow::Proxy, 0, proxy);
 
@@ -300,10 +300,10 @@ async fn run_round(
             .with_context(|| name.clone())?;
         let rate = figures[&BenchFigure::Rate];
         let micros = figures[&BenchFigure::Micros];
-        eprintln!("{name}: {rate:.0}/s, {micros:.1} µs; H is {h:.1} µs");
+        eprintln!("{name}: {rate:.0}/s, {micros:.1} µs; H is {proxy_micros:.1} µs");
 
         nginx_rate = nginx_rate.or((*row == BenchRow::Nginx).then_some(rate));
-        figures.insert(BenchFigure::H, micros / h);
+        figures.insert(BenchFigure::H, micros / proxy_micros);
         figures.extend(nginx_rate.map(|nginx| (BenchFigure::NginxRatio, rate / nginx)));
         results.add(*row, *binary, figures);
     }

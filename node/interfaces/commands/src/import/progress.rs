@@ -25,7 +25,7 @@ pub type RequestDigest = u128;
 pub struct ImportProgress {
     /// When the first run began. Each run reads the rows that had not expired by then, so that it
     /// makes the same requests.
-    pub began: Timestamp,
+    pub started_at: Timestamp,
     acknowledged: HashSet<RequestDigest>,
     path: PathBuf,
     file: File,
@@ -42,7 +42,7 @@ impl ImportProgress {
         };
 
         let mut lines = contents.lines();
-        let began = lines
+        let started_at = lines
             .next()
             .and_then(|line| line.parse().ok())
             .map(Timestamp::from_micros);
@@ -52,13 +52,13 @@ impl ImportProgress {
             .collect();
 
         let mut file = OpenOptions::new().create(true).append(true).open(&path)?;
-        if began.is_none() {
+        if started_at.is_none() {
             file.set_len(0)?;
             write!(file, "{}", now.as_micros())?;
         }
 
         Ok(Self {
-            began: began.unwrap_or(now),
+            started_at: started_at.unwrap_or(now),
             acknowledged,
             path,
             file,
@@ -122,7 +122,7 @@ mod tests {
         second.add(other).unwrap();
         let last = open(3);
         assert_eq!(
-            (last.began, last.is_resumed()),
+            (last.started_at, last.is_resumed()),
             (Timestamp::from_secs(1), true)
         );
         assert_eq!(

@@ -121,13 +121,13 @@ where
         }
 
         // The key counts twice, because the condition of the write contains it, too.
-        let fits = |capacity: &mut BatchCapacity, row: &StateRow| {
+        let try_reserve_row = |capacity: &mut BatchCapacity, row: &StateRow| {
             row.actor == actor && capacity.try_reserve(2 * row.key.len() + row.value.value.len())
         };
-        while let Some(Ok(row)) = self
-            .state
-            .next_if(|row| row.as_ref().is_ok_and(|row| fits(&mut capacity, row)))
-        {
+        while let Some(Ok(row)) = self.state.next_if(|row| {
+            row.as_ref()
+                .is_ok_and(|row| try_reserve_row(&mut capacity, row))
+        }) {
             ops.push(ActorOp::Upsert {
                 key: row.key,
                 value: row.value.value,
@@ -135,19 +135,20 @@ where
             });
         }
 
-        let fits = |capacity: &mut BatchCapacity, (row_actor, name, reminder): &ReminderRow| {
-            let data_len = reminder
-                .spec
-                .data
-                .as_ref()
-                .map_or(0, |data_len| data_len.len());
-            *row_actor == actor
-                && capacity.try_reserve(name.len() + data_len + REMINDER_OVERHEAD_BYTES)
-        };
-        while let Some(Ok((_, name, reminder))) = self
-            .reminders
-            .next_if(|row| row.as_ref().is_ok_and(|row| fits(&mut capacity, row)))
-        {
+        let try_reserve_row =
+            |capacity: &mut BatchCapacity, (row_actor, name, reminder): &ReminderRow| {
+                let data_len = reminder
+                    .spec
+                    .data
+                    .as_ref()
+                    .map_or(0, |data_len| data_len.len());
+                *row_actor == actor
+                    && capacity.try_reserve(name.len() + data_len + REMINDER_OVERHEAD_BYTES)
+            };
+        while let Some(Ok((_, name, reminder))) = self.reminders.next_if(|row| {
+            row.as_ref()
+                .is_ok_and(|row| try_reserve_row(&mut capacity, row))
+        }) {
             ops.push(remaining_reminder(&actor, name, reminder));
         }
 

@@ -154,7 +154,7 @@ impl StoreCopy {
     }
 
     /// Returns the cluster state as the node last saw it.
-    pub fn cluster(&self) -> Arc<MetaState> {
+    pub fn cluster_state(&self) -> Arc<MetaState> {
         self.groups.meta().state()
     }
 

@@ -33,7 +33,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(180);
 pub struct ImportClient {
     node: OperatorClient,
     /// The restore run that sends the rows, or `None` for an import.
-    pub run: Option<u64>,
+    pub restore_run: Option<u64>,
     /// The idle connections, at most [`MAX_CONCURRENT_REQUESTS`].
     idle: Mutex<Vec<ApiConnection>>,
 }
@@ -42,7 +42,7 @@ impl ImportClient {
     pub fn new(node: OperatorClient) -> Self {
         Self {
             node,
-            run: None,
+            restore_run: None,
             idle: Mutex::default(),
         }
     }
@@ -63,7 +63,7 @@ impl ImportClient {
 
         let request = ImportActors {
             overwrite,
-            run: self.run,
+            run: self.restore_run,
         };
         let mut outcome: BatchOutcome =
             parse_response(self.send(request, encode_actors(actors)).await)?;
@@ -98,7 +98,7 @@ impl ImportClient {
     async fn load_one(&self, actor: &LoadedActor, overwrite: bool) -> anyhow::Result<ImportedRows> {
         let request = ImportActor {
             overwrite,
-            run: self.run,
+            run: self.restore_run,
         };
         parse_response(self.send(request, actor.encode()).await)
     }

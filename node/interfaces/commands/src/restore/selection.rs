@@ -62,7 +62,7 @@ pub(super) fn cluster_choice(
     target_cluster: String,
 ) -> ClusterChoice {
     match (selection.is_whole(), overwrite) {
-        // A partial restore undoes a mistake, using the cluster's own backup.
+        // A partial restore undoes an error, using the cluster's own backup.
         (false, _) => ClusterChoice::Prefer(target_cluster),
         // A new cluster may already back itself up to the same URL.
         (true, false) => ClusterChoice::Avoid(target_cluster),

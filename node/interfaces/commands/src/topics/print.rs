@@ -36,9 +36,9 @@ const EVENT_COLUMNS: [&str; 9] = [
     "SENT BACK",
 ];
 /// The number of `EVENT_COLUMNS` shown for a parked event. A dead letter uses all of them.
-const PARKED_COLUMNS: usize = 6;
+const PARKED_COLUMN_COUNT: usize = 6;
 /// The number of `EVENT_COLUMNS` shown for an event that is not parked.
-const KEPT_COLUMNS: usize = 4;
+const KEPT_COLUMN_COUNT: usize = 4;
 const DELAYED_TOPIC_COLUMNS: [&str; 5] = ["NAMESPACE", "PUBSUB", "TOPIC", "DELAYED", "NEXT DUE"];
 const DELAYED_EVENT_COLUMNS: [&str; 4] = ["EVENT", "DUE", "KEY", "BYTES"];
 
@@ -46,9 +46,9 @@ pub(super) fn event_columns(is_parked: bool, is_delayed: bool) -> &'static [&'st
     if is_delayed {
         &DELAYED_EVENT_COLUMNS[..]
     } else if is_parked {
-        &EVENT_COLUMNS[..PARKED_COLUMNS]
+        &EVENT_COLUMNS[..PARKED_COLUMN_COUNT]
     } else {
-        &EVENT_COLUMNS[..KEPT_COLUMNS]
+        &EVENT_COLUMNS[..KEPT_COLUMN_COUNT]
     }
 }
 
@@ -181,7 +181,7 @@ pub(super) fn print_events(
     } else {
         columns
     };
-    table::show(out, columns, page.events.iter().map(row))?;
+    table::print_or_none(out, columns, page.events.iter().map(row))?;
     if let Some(next) = &page.next {
         writeln!(out, "There may be more: --after {}", table::printable(next))?;
     }

@@ -243,9 +243,9 @@ impl<'a> MapLayout<'a> {
         } else {
             (0.0, self.card_width, 1.0)
         };
-        let base = self.left(to) + entry_offset - 8.0 * direction;
+        let tip_base = self.left(to) + entry_offset - 8.0 * direction;
         let tip = format!(
-            "M{base} {:.1}l{} 4.5l{} 4.5z",
+            "M{tip_base} {:.1}l{} 4.5l{} 4.5z",
             end - 4.5,
             8.0 * direction,
             -8.0 * direction
@@ -255,7 +255,7 @@ impl<'a> MapLayout<'a> {
             let side = self.left(to);
             let bend = side - MARGIN;
             return (
-                format!("M{side} {start:.1}C{bend} {start:.1} {bend} {end:.1} {base} {end:.1}"),
+                format!("M{side} {start:.1}C{bend} {start:.1} {bend} {end:.1} {tip_base} {end:.1}"),
                 tip,
             );
         }
@@ -280,7 +280,7 @@ impl<'a> MapLayout<'a> {
             }
         }
 
-        (line + &curve(last, (base, end)), tip)
+        (line + &curve(last, (tip_base, end)), tip)
     }
 }
 

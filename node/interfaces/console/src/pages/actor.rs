@@ -65,13 +65,13 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     let name = format!("{actor_type}/{id}");
     let delete = delete_form(visit, &actor, &name);
     let call = call_form(visit, &actor);
-    let siblings = link(
+    let type_link = link(
         "",
         format!("All actors of the type {actor_type}"),
         type_url(namespace, actor_type),
     );
     let page = ConsolePage {
-        lead: siblings.note(namespace_label(namespace)),
+        lead: type_link.note(namespace_label(namespace)),
         ..ConsolePage::new("actor", "/actors", name)
     };
 
@@ -139,7 +139,7 @@ fn delete_form(visit: &PageVisit, actor: &ViewedActor, name: &str) -> Markup {
         .form(&about!(actor, DeleteActor {}), "Delete actor")
         .danger()
         .confirm(question)
-        .done()
+        .into_markup()
 }
 
 fn call_form(visit: &PageVisit, actor: &ViewedActor) -> Markup {
@@ -157,7 +157,7 @@ fn call_form(visit: &PageVisit, actor: &ViewedActor) -> Markup {
         .text_area("Body", "", "{}")
         .primary()
         .with_output()
-        .done()
+        .into_markup()
 }
 
 /// Renders the actor's status and where it runs.
@@ -203,7 +203,7 @@ fn mailbox_table(live: &LiveActor) -> Markup {
         );
     }
 
-    table.unless_empty()
+    table.render_or_nothing()
 }
 
 /// Renders one page of the actor's state, with forms to edit and delete each value.
@@ -232,7 +232,7 @@ fn state_table(visit: &PageVisit, actor: &ViewedActor, stored: &StoredActor) -> 
         let edit = edit
             .primary()
             .only_if(!line.is_partial)
-            .done()
+            .into_markup()
             .collapsed("Edit");
         let question = format!(
             "Delete the value {}?",
@@ -256,12 +256,12 @@ fn state_table(visit: &PageVisit, actor: &ViewedActor, stored: &StoredActor) -> 
                 .form(&delete, "Delete")
                 .danger()
                 .confirm(question)
-                .done(),
+                .into_markup(),
         ];
         table.row(&line.key, Tone::Plain, cells);
     }
 
-    let table = table.or_empty(
+    let table = table.render_or_placeholder(
         "It has no state",
         "Values appear here when its app saves them.",
     );
@@ -289,7 +289,7 @@ fn turn_table(last: &LastTurns) -> Markup {
         table.row(&turn.at, Tone::Plain, cells);
     }
 
-    table.or_empty(
+    table.render_or_placeholder(
         "No recent turns",
         "The nodes remember the turns of the actors that were called last.",
     )
@@ -311,5 +311,5 @@ fn timer_table(timers: &[LiveTimer]) -> Markup {
         table.row(&timer.name, Tone::Plain, cells);
     }
 
-    table.or_empty("It has no timers", "")
+    table.render_or_placeholder("It has no timers", "")
 }

@@ -62,7 +62,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     .await;
 
     let all_nodes = nodes.iter().flat_map(|response| &response.nodes);
-    let hosted: BTreeSet<&str> = all_nodes
+    let hosted_types: BTreeSet<&str> = all_nodes
         .flat_map(|node| &node.types)
         .map(String::as_str)
         .collect();
@@ -95,7 +95,9 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             let types = panel("types", "Types")
                 .hint("last minute")
                 .class("panel half");
-            let types = types.body(render_result(&stats, |stats| type_table(stats, &hosted)));
+            let types = types.body(render_result(&stats, |stats| {
+                type_table(stats, &hosted_types)
+            }));
             page.with(types)
                 .with(methods.class("panel half").body(method_table))
         } else {
@@ -111,7 +113,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .class("panel half")
         .hint(count.unwrap_or_default());
     let stored = render_result(&stored, |stored| stored_table(visit, stored))
-        .and(direct_links(visit, &hosted));
+        .and(direct_links(visit, &hosted_types));
     page.with(panel("stored", "Stored").class("panel half").body(stored))
         .with(active_panel.body(render_result(&active, |active| active_table(visit, active))))
 }
@@ -121,11 +123,11 @@ fn search_form(namespace: &str, actor_type: &str, prefix: &str) -> Markup {
     ActionForm::filter("/actors", hidden, "Search")
         .field("q", "Id begins with", prefix, "any")
         .field("type", "Type", actor_type, "all types")
-        .done()
+        .into_markup()
 }
 
 /// Renders the types that were called, followed by the idle types that apps host.
-fn type_table(stats: &ClusterStats, hosted: &BTreeSet<&str>) -> Markup {
+fn type_table(stats: &ClusterStats, hosted_types: &BTreeSet<&str>) -> Markup {
     let mut table = traffic::table(&["Type", "App"]);
     for row in stats.types.iter().take(MAX_RANKED_ROWS) {
         let name = traffic::type_link(&row.namespace, &row.actor_type);
@@ -140,7 +142,7 @@ fn type_table(stats: &ClusterStats, hosted: &BTreeSet<&str>) -> Markup {
         );
     }
 
-    let idle = hosted
+    let idle = hosted_types
         .iter()
         .copied()
         .filter(|name| stats.types.iter().all(|row| row.actor_type != *name));
@@ -152,7 +154,7 @@ fn type_table(stats: &ClusterStats, hosted: &BTreeSet<&str>) -> Markup {
         );
     }
 
-    table.or_empty(
+    table.render_or_placeholder(
         "No app hosts actors",
         "An app names its actor types in its answer to GET /dapr/config.",
     )
@@ -203,20 +205,20 @@ fn stored_table(visit: &PageVisit, stored: &StoredActorPage) -> Markup {
         ),
     };
     table
-        .or_empty(title, hint)
+        .render_or_placeholder(title, hint)
         .and(visit.pager("after", stored.next.as_deref()))
 }
 
 /// Renders links that use the search text as an exact actor id.
 ///
 /// Every actor exists, even if it has never been called, so any id leads to a page.
-fn direct_links(visit: &PageVisit, hosted: &BTreeSet<&str>) -> Markup {
+fn direct_links(visit: &PageVisit, hosted_types: &BTreeSet<&str>) -> Markup {
     let namespace = visit.query.get("namespace");
     let actor_type = visit.query.get("type");
     let id = visit.query.get("q");
 
     let types: Vec<&str> = if actor_type.is_empty() {
-        hosted.iter().copied().take(6).collect()
+        hosted_types.iter().copied().take(6).collect()
     } else {
         vec![actor_type]
     };
@@ -277,6 +279,6 @@ fn active_table(visit: &PageVisit, active: &ActivationPage) -> Markup {
         (false, _) => ("No active actor has such an id", ""),
     };
     table
-        .or_empty(title, hint)
+        .render_or_placeholder(title, hint)
         .and(visit.pager("active-after", active.next.as_deref()))
 }

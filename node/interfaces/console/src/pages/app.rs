@@ -107,7 +107,7 @@ fn component_table(app: &AppDetails) -> Markup {
         );
     }
 
-    table.or_empty(
+    table.render_or_placeholder(
         "It has no Components",
         "Its node reads them from the folders of --resources-path.",
     )
@@ -142,7 +142,7 @@ fn subscription_table(app: &AppDetails) -> Markup {
         table.row(index, tone, cells);
     }
 
-    table.or_empty(
+    table.render_or_placeholder(
         "It has no subscriptions",
         "An app names them at /dapr/subscribe, or in a Subscription file.",
     )
@@ -162,7 +162,7 @@ fn delivery_table(stats: &ClusterStats, namespace: &str, id: &str) -> Markup {
         table.row(row_key(&[&row.kind, &row.name]), Tone::Plain, cells);
     }
 
-    table.unless_empty()
+    table.render_or_nothing()
 }
 
 /// Fetches and renders one page of values from the selected store, which defaults to the first.
@@ -249,7 +249,7 @@ fn value_table(page: &StoreValuePage, store: &AppComponentLine) -> Markup {
         table.row(row_key(&[partition_key, &line.key]), Tone::Plain, cells);
     }
 
-    table.or_empty(
+    table.render_or_placeholder(
         "No values",
         "Values appear here when the app saves them. Each actor has its state on its own page.",
     )

@@ -129,7 +129,7 @@ fn app_table(response: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterS
         );
     }
 
-    table.or_empty(
+    table.render_or_placeholder(
         "No app runs",
         "Start one: callboard run --app-id shop --app-port 8080 -- python app.py",
     )
@@ -234,5 +234,5 @@ fn edge_table(edges: &[CallEdge]) -> Markup {
         );
     }
 
-    table.unless_empty()
+    table.render_or_nothing()
 }

@@ -162,7 +162,7 @@ fn turn_table(turns: &[RunningTurn]) -> Markup {
         );
     }
 
-    table.or_empty(
+    table.render_or_placeholder(
         "No turn runs at this moment",
         "Most turns end within milliseconds. One that hangs stays here.",
     )
@@ -182,7 +182,7 @@ fn delivery_table(deliveries: &[DeliveryLine]) -> Markup {
         table.row(index, Tone::Plain, cells);
     }
 
-    table.or_empty(
+    table.render_or_placeholder(
         "No app handles an event or a job at this moment",
         "A handler that hangs stays here.",
     )

@@ -21,7 +21,7 @@ use crate::view::{
 use crate::visit::{PageVisit, relative_time, url};
 
 /// The number of node colours in the style sheet.
-pub const COLOURS: usize = 8;
+pub const COLOUR_COUNT: usize = 8;
 /// The lag, in log entries, up to which a replica counts as current. Nodes report at different
 /// moments, so under load a current replica can appear this far behind.
 const TOLERATED_LAG: u64 = 1_000;
@@ -39,7 +39,7 @@ impl NodeColours {
             .enumerate();
         Self(
             storage
-                .map(|(index, node)| (node.id.clone(), format!("n{}", index % COLOURS)))
+                .map(|(index, node)| (node.id.clone(), format!("n{}", index % COLOUR_COUNT)))
                 .collect(),
         )
     }
@@ -252,7 +252,7 @@ fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) ->
         .within("pager")
     });
     table
-        .or_empty("No node is registered yet", "")
+        .render_or_placeholder("No node is registered yet", "")
         .and(more.unwrap_or_default())
 }
 
@@ -302,7 +302,7 @@ fn move_table(moves: &MovesAnswer, colours: &NodeColours) -> Markup {
         table.row(&partition_move.partition, Tone::Plain, cells);
     }
 
-    let move_list = table.or_empty(
+    let move_list = table.render_or_placeholder(
         "No partition is moving",
         "Partitions move when a storage node joins, drains or is lost.",
     );
@@ -341,7 +341,7 @@ fn transfer_table(transfers: &[ListedTransfer], colours: &NodeColours) -> Markup
         );
     }
 
-    table.unless_empty()
+    table.render_or_nothing()
 }
 
 /// Renders all Raft groups: the partitions with their owners, then the meta and registry groups
@@ -416,7 +416,7 @@ fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
         table.row(&group.partition, Tone::Plain, cells);
     }
 
-    table.or_empty("The cluster has no partitions yet", "")
+    table.render_or_placeholder("The cluster has no partitions yet", "")
 }
 
 /// Builds the page on which the user confirms a drain.
@@ -447,7 +447,7 @@ pub async fn drain_page(visit: &PageVisit) -> ConsolePage {
             notice(
                 Tone::Warn,
                 "This will happen:",
-                steps.and(form.primary().done().and(back).within("chips")),
+                steps.and(form.primary().into_markup().and(back).within("chips")),
             )
         }
         Err(reason) => notice(Tone::Plain, &reason, back.within("chips")),

@@ -66,7 +66,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
     };
     let items = render_result(&items, |page| {
         item_table(page)
-            .or_empty(title, hint)
+            .render_or_placeholder(title, hint)
             .and(visit.pager("after", page.next.as_deref()))
     });
     let add = store.map(|store| add_item_form(visit, &store.name, &store.namespace));
@@ -77,7 +77,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
             "The token of a reader does not open the registry.",
         ),
         Ok(_) | Err(_) => render_result(&kie, |page| {
-            let table = item_table(page).or_empty(
+            let table = item_table(page).render_or_placeholder(
                 "No items",
                 "Services read them with the API of ServiceComb kie.",
             );
@@ -105,7 +105,7 @@ fn add_item_form(visit: &PageVisit, store: &str, namespace: &str) -> Markup {
         .field("namespace", "Namespace", namespace, "")
         .text_area("Value", "", "")
         .primary()
-        .done()
+        .into_markup()
         .collapsed("Add an item")
         .within("padded")
 }
@@ -120,7 +120,7 @@ fn add_kie_item_form(visit: &PageVisit) -> Markup {
         .field("project", "Project", "", "default")
         .text_area("Value", "", "")
         .primary()
-        .done()
+        .into_markup()
         .collapsed("Add an item")
         .within("padded")
 }
@@ -137,10 +137,11 @@ fn scope(item: &SettingLine) -> Markup {
 fn item_table(page: &SettingPage) -> DataTable {
     let mut table = DataTable::new(&["Key", "*Value", "In", ">Size", ">Revision"]);
     for item in &page.items {
-        let target: Vec<(&str, &str)> = ID_PARAMETERS.into_iter().zip(id_values(item)).collect();
+        let id_parameters: Vec<(&str, &str)> =
+            ID_PARAMETERS.into_iter().zip(id_values(item)).collect();
         let disabled = (item.status == "disabled").then(|| badge(Tone::Warn, "disabled"));
         let cells = [
-            link("mono", &item.key, url("/item", &target)).and(disabled.unwrap_or_default()),
+            link("mono", &item.key, url("/item", &id_parameters)).and(disabled.unwrap_or_default()),
             inline("mono", human::ellipsize(&item.value, MAX_CELL_CHARS)),
             scope(item),
             plain(human::size(item.size)),
@@ -261,12 +262,16 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             });
             let edit = editor(&item.value)
                 .only_if(!item.is_partial)
-                .done()
+                .into_markup()
                 .collapsed("Edit");
             value.and(edit).within("padded")
         }
-        None => empty("This item has no value", "")
-            .and(editor("").done().collapsed("Set a value").within("padded")),
+        None => empty("This item has no value", "").and(
+            editor("")
+                .into_markup()
+                .collapsed("Set a value")
+                .within("padded"),
+        ),
     });
 
     let delete = delete.danger().confirm(format!("Delete the item {key}?"));
@@ -277,7 +282,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             .unwrap_or_default(),
         ..page
     }
-    .tools(delete.only_if(item.is_some()).done())
+    .tools(delete.only_if(item.is_some()).into_markup())
     .with(panel("value", "Value").body(value))
     .with(
         panel("history", "History")
@@ -303,5 +308,5 @@ fn history_table(history: &SettingHistory) -> Markup {
         );
     }
 
-    table.or_empty("No earlier values are known", "")
+    table.render_or_placeholder("No earlier values are known", "")
 }

@@ -96,7 +96,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     let busiest = panel("busiest", "Busiest methods").class("panel half");
     let busiest = busiest.tools(link("", "All actors", "/actors".to_owned()));
     let map_panel = panel("map", "Who calls whom").tools(link("", "Apps", "/apps".to_owned()));
-    let edges = stats.as_ref().ok().filter(|stats| !stats.edges.is_empty());
+    let stats_with_calls = stats.as_ref().ok().filter(|stats| !stats.edges.is_empty());
 
     ConsolePage::new("overview", "/", "Overview")
         .lead("Numbers are of the last minute. Charts cover up to five minutes.")
@@ -105,7 +105,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .with(render_result(&stats, traffic::tiles))
         .with(
             map_panel.body(
-                edges
+                stats_with_calls
                     .map(|stats| apps::render_map(&stats.edges))
                     .unwrap_or_default(),
             ),
@@ -286,7 +286,7 @@ fn node_table(nodes: &[ListedNode], stats: Option<&ClusterStats>) -> Markup {
     let more =
         (more > 0).then(|| link("", format!("{more} more"), "/cluster".to_owned()).within("pager"));
     table
-        .or_empty("No node is registered yet", "")
+        .render_or_placeholder("No node is registered yet", "")
         .and(more.unwrap_or_default())
 }
 

@@ -57,7 +57,7 @@ fn proxy_table(response: &ProxiesAnswer) -> Markup {
         table.row(row_key(&[&proxy.kind, &proxy.name]), Tone::Plain, cells);
     }
 
-    table.or_empty(
+    table.render_or_placeholder(
         "This node serves no proxy",
         "To learn how to deploy one, run: callboard help ingress",
     )
@@ -80,7 +80,7 @@ pub fn page(visit: &PageVisit) -> ConsolePage {
             "What each step of the proxy reads, writes and decides. The values of secrets are \
              hidden.",
         )
-        .with(panel("trace", "Trace").hint(hint).body(form.done()))
+        .with(panel("trace", "Trace").hint(hint).body(form.into_markup()))
 }
 
 /// Renders the result of the `trace` action.
@@ -126,7 +126,7 @@ pub fn render_trace(trace: &ProxyTraceAnswer) -> Markup {
         Tone::Bad
     };
     notice(tone, &title, Markup::default())
-        .and(table.or_empty("The request has passed no step", ""))
+        .and(table.render_or_placeholder("The request has passed no step", ""))
 }
 
 fn variable_list(label: &str, variables: &[ProxyTraceVariable]) -> Markup {

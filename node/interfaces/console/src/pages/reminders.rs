@@ -49,7 +49,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     }
     let filter = filter
         .field("app", "Jobs of the app", app, "all apps")
-        .done();
+        .into_markup();
 
     ConsolePage::new("reminders", "/reminders", "Reminders and jobs")
         .lead(
@@ -121,7 +121,7 @@ async fn schedule_panel(visit: &PageVisit, view: &str, actor_type: &str, app: &s
             (empty_title, hint)
         };
         schedule_table(visit, &schedule.rows)
-            .or_empty(empty_title, hint)
+            .render_or_placeholder(empty_title, hint)
             .and(visit.pager("after", schedule.next.as_deref()))
     }))
 }
@@ -148,14 +148,14 @@ fn bulk_actions(visit: &PageVisit) -> Markup {
         fire.confirm(format!(
             "Fire all dropped firings of the {selection} again?"
         ))
-        .done()
+        .into_markup()
     } else {
         let fire = visit
             .form(&request, "Fire all")
             .confirm(format!("Fire all {selection} now?"));
         let delete = visit.form(&delete_request(request), "Delete all").danger();
         let delete = delete.confirm(format!("Delete all {selection}? This cannot be undone."));
-        fire.done().and(delete.done())
+        fire.into_markup().and(delete.into_markup())
     };
     buttons.within("pager")
 }
@@ -174,7 +174,7 @@ pub fn actor_reminders(visit: &PageVisit, actor: &StoredActor) -> Markup {
         .then(|| link("", "It has more. Show all of its type", list_url).within("pager"));
 
     schedule_table(visit, &actor.reminders)
-        .or_empty("It has no reminders", "")
+        .render_or_placeholder("It has no reminders", "")
         .and(more.unwrap_or_default())
 }
 
@@ -228,7 +228,7 @@ fn is_addressable(target: &FireReminders) -> bool {
 }
 
 /// Renders the app that a job belongs to, or the actor that a reminder belongs to.
-fn owner_cell(namespace: &str, actor_type: &str, id: &str, app: Option<&str>) -> Markup {
+fn belongs_to_cell(namespace: &str, actor_type: &str, id: &str, app: Option<&str>) -> Markup {
     match app {
         Some(app) => inline("nowrap", format!("app {app}")).note(namespace_label(namespace)),
         None => actor_link(namespace, actor_type, id),
@@ -261,10 +261,11 @@ fn schedule_table(visit: &PageVisit, rows: &[ScheduleLine]) -> DataTable {
             "all" => String::new(),
             other => format!("missed firings: {other}"),
         };
-        let ends = row
-            .expires_at
-            .as_deref()
-            .map(|at| inline("dim", "ends").and(relative_time(at)).within("note"));
+        let ends = row.expires_at.as_deref().map(|time| {
+            inline("dim", "ends")
+                .and(relative_time(time))
+                .within("note")
+        });
         let total_suffix = row
             .repeats
             .map(|repeats| format!(" of {}", human::count(repeats)))
@@ -272,7 +273,7 @@ fn schedule_table(visit: &PageVisit, rows: &[ScheduleLine]) -> DataTable {
 
         let cells = [
             inline("mono", &name),
-            owner_cell(&row.namespace, &row.actor_type, &row.id, row.app.as_deref()),
+            belongs_to_cell(&row.namespace, &row.actor_type, &row.id, row.app.as_deref()),
             relative_time(&row.due).and(ends.unwrap_or_default()),
             period_cell(&row.period).note(missed),
             plain(format!("{}{total_suffix}", human::count(row.occurrence))),
@@ -281,7 +282,7 @@ fn schedule_table(visit: &PageVisit, rows: &[ScheduleLine]) -> DataTable {
             } else {
                 inline("bad", human::count(row.dropped))
             },
-            fire.done().and(delete.done()),
+            fire.into_markup().and(delete.into_markup()),
         ];
         table.row(
             row_key(&[&row.namespace, &row.actor_type, &row.id, &row.name]),
@@ -304,14 +305,14 @@ fn dropped_table(visit: &PageVisit, dropped: &DroppedPage) -> Markup {
         };
         let cells = [
             inline("mono", human::ellipsize(&row.name, MAX_CELL_CHARS)),
-            owner_cell(&row.namespace, &row.actor_type, &row.id, row.app.as_deref()),
+            belongs_to_cell(&row.namespace, &row.actor_type, &row.id, row.app.as_deref()),
             plain(&row.reason),
             plain(human::count(row.occurrence)),
             relative_time(&row.dropped_at),
             visit
                 .form(&target, "Fire again")
                 .only_if(is_addressable(&target))
-                .done(),
+                .into_markup(),
         ];
         let key = row_key(&[
             &row.namespace,
@@ -323,7 +324,7 @@ fn dropped_table(visit: &PageVisit, dropped: &DroppedPage) -> Markup {
         table.row(key, Tone::Plain, cells);
     }
 
-    let table = table.or_empty(
+    let table = table.render_or_placeholder(
         "No firing was dropped",
         "A firing is dropped when its app has failed it too often.",
     );

@@ -59,7 +59,7 @@ fn service_table(visit: &PageVisit, response: &ServicesAnswer) -> Markup {
         table.row(row_key(&names.map(|(_, value)| value)), Tone::Plain, cells);
     }
 
-    let table = table.or_empty(
+    let table = table.render_or_placeholder(
         "No service is registered",
         "To learn how one registers, run: callboard help registry",
     );
@@ -171,7 +171,7 @@ fn instance_table(visit: &PageVisit, response: &InstancesAnswer) -> Markup {
         table.row(&instance.instance_id, Tone::Plain, cells);
     }
 
-    let table = table.or_empty(
+    let table = table.render_or_placeholder(
         "It has no instances",
         "An instance is removed when its heartbeats stop.",
     );
@@ -201,7 +201,7 @@ fn method_table(visit: &PageVisit, response: &MethodsAnswer) -> Markup {
         table.row(row_key(&[&method.schema, &method.name]), Tone::Plain, cells);
     }
 
-    let table = table.or_empty(
+    let table = table.render_or_placeholder(
         "No methods are known",
         "They come from its contracts: Swagger, OpenAPI or Dubbo.",
     );

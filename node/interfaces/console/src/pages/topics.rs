@@ -72,12 +72,12 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         visit.request(request).await
     };
 
-    let delayed: u64 = list
+    let delayed_count: u64 = list
         .iter()
         .flat_map(|list| &list.topics)
         .map(|line| line.delayed)
         .sum();
-    let delayed_events = if delayed > 0 && group.is_empty() {
+    let delayed_events = if delayed_count > 0 && group.is_empty() {
         let after = visit.query.non_empty("delayed-after");
         let request = about!(
             topic,
@@ -122,7 +122,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     let table = render_result(&events, |events| delayed_table(visit, &topic, events));
     page.with(
         panel("delayed", "Delayed events")
-            .hint(format!("{} in all", human::count(delayed)))
+            .hint(format!("{} in all", human::count(delayed_count)))
             .body(table),
     )
 }
@@ -144,7 +144,7 @@ fn topic_actions(visit: &PageVisit, topic: &ViewedTopic<'_>, can_send_back: bool
     );
     let send_back = visit.form(&request, "Send all back").only_if(can_send_back);
 
-    send_back.done().and(purge.done())
+    send_back.into_markup().and(purge.into_markup())
 }
 
 fn delayed_table(visit: &PageVisit, topic: &ViewedTopic<'_>, page: &EventPage) -> Markup {
@@ -163,7 +163,7 @@ fn delayed_table(visit: &PageVisit, topic: &ViewedTopic<'_>, page: &EventPage) -
     }
 
     table
-        .or_empty("No events", "")
+        .render_or_placeholder("No events", "")
         .and(visit.pager("delayed-after", page.next.as_deref()))
 }
 
@@ -193,7 +193,7 @@ fn group_table(visit: &PageVisit, line: &TopicLine) -> Markup {
         let remove = remove
             .confirm(question)
             .only_if(group.subscribers == 0)
-            .done();
+            .into_markup();
         table.row(
             &group.group,
             Tone::Plain,
@@ -209,7 +209,7 @@ fn group_table(visit: &PageVisit, line: &TopicLine) -> Markup {
         ),
     };
     table
-        .or_empty(
+        .render_or_placeholder(
             "No group yet",
             "The topic keeps its events until an app subscribes.",
         )
@@ -251,8 +251,8 @@ fn parked_actions(
     let delete = delete.confirm(format!("Delete {selection}? This cannot be undone."));
     visit
         .form(&redeliver, redeliver_label)
-        .done()
-        .and(delete.done())
+        .into_markup()
+        .and(delete.into_markup())
 }
 
 fn has_dead_letters(page: &EventPage) -> bool {
@@ -288,7 +288,7 @@ fn dead_letter_action(visit: &PageVisit, topic: &ViewedTopic<'_>, line: &EventLi
     visit
         .form(&request, "Send back")
         .only_if(line.dead_letter.is_some())
-        .done()
+        .into_markup()
 }
 
 fn event_table(
@@ -333,7 +333,7 @@ fn event_table(
     }
 
     table
-        .or_empty("No events", "")
+        .render_or_placeholder("No events", "")
         .and(visit.pager("after", page.next.as_deref()))
 }
 

@@ -11,7 +11,7 @@ use callboard_util::human;
 use futures_util::future::join;
 use http::StatusCode;
 
-use super::cluster::COLOURS;
+use super::cluster::COLOUR_COUNT;
 use super::parts::{MAX_CELL_CHARS, namespace_label, render_result, unresponsive_notice};
 use crate::drawings::bar;
 use crate::view::{
@@ -91,7 +91,7 @@ fn call_table(calls: &NotableCalls) -> Markup {
         table.row(&call.trace, Tone::Plain, cells);
     }
 
-    table.or_empty(
+    table.render_or_placeholder(
         "No such call in the last 15 minutes",
         "The nodes keep them by themselves. You need no collector.",
     )
@@ -188,7 +188,7 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
         .tools(show_all.unwrap_or_default());
     panel("summary", "")
         .body(summary)
-        .and(steps.body(table.or_empty("No steps", "")))
+        .and(steps.body(table.render_or_placeholder("No steps", "")))
 }
 
 /// Builds one row per step. A node's position in `colour_order` selects its colour.
@@ -196,7 +196,7 @@ fn step_table(steps: &[&WaterfallStep], colour_order: &[&str], total_ms: f64) ->
     let mut table = DataTable::new(&["Step", "Node", "*Time", ">Took"]);
     for (index, step) in steps.iter().enumerate() {
         let position = colour_order.iter().position(|name| *name == step.node);
-        let colour = format!("n{}", position.unwrap_or(0) % COLOURS);
+        let colour = format!("n{}", position.unwrap_or(0) % COLOUR_COUNT);
 
         let mut name = inline("dim nowrap", kind_label(step)).and(inline("mono", &step.name));
         name = name.note(if step.guessed {

@@ -141,11 +141,11 @@ fn charted_points(stats: &ClusterStats) -> &[StatsPoint] {
         history = complete;
     }
 
-    let idle = history
+    let idle_points = history
         .iter()
         .position(|point| point.figures.calls > 0)
         .unwrap_or(0);
-    &history[idle.min(history.len().saturating_sub(MIN_POINTS))..]
+    &history[idle_points.min(history.len().saturating_sub(MIN_POINTS))..]
 }
 
 pub fn type_link(namespace: &str, actor_type: &str) -> Markup {
@@ -178,7 +178,7 @@ pub fn method_table(methods: &[MethodStats], limit: usize) -> Markup {
         );
     }
 
-    rows.or_empty(
+    rows.render_or_placeholder(
         "No actor was called in the last minute",
         "Call one, and its method appears here.",
     )

@@ -97,11 +97,11 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
                 .chain(WorkflowPhase::ALL.map(Some))
                 .map(tab),
         ))
-        .with(panel("filter", "").body(filter.done()))
+        .with(panel("filter", "").body(filter.into_markup()))
         .with(list.body(render_result(&results, |results| {
             instance_table(visit, results)
         })))
-        .with(panel("by-id", "Open an instance by its id").body(by_id.done()))
+        .with(panel("by-id", "Open an instance by its id").body(by_id.into_markup()))
 }
 
 fn instance_table(visit: &PageVisit, results: &WorkflowPage) -> Markup {
@@ -140,7 +140,7 @@ fn instance_table(visit: &PageVisit, results: &WorkflowPage) -> Markup {
         "Apps start them with Dapr's SDKs."
     };
     table
-        .or_empty("No instances", hint)
+        .render_or_placeholder("No instances", hint)
         .and(visit.pager("after", results.next.as_deref()))
 }
 
@@ -179,7 +179,7 @@ fn purge_form(visit: &PageVisit, search: ListWorkflows, results: &WorkflowPage) 
             .form(&request, "Purge ended instances")
             .danger()
             .confirm(question)
-            .done(),
+            .into_markup(),
     )
 }
 
@@ -272,7 +272,7 @@ fn lifecycle_buttons(visit: &PageVisit, line: &WorkflowLine) -> Markup {
             .form(&purge, "Purge")
             .danger()
             .confirm(question("Delete"))
-            .done();
+            .into_markup();
     }
 
     let toggle = if line.status == WorkflowPhase::Suspended {
@@ -283,8 +283,8 @@ fn lifecycle_buttons(visit: &PageVisit, line: &WorkflowLine) -> Markup {
     let terminate = visit.form(&about!(line, TerminateWorkflow {}), "Terminate");
     toggle
         .only_if(line.status != WorkflowPhase::Stalled)
-        .done()
-        .and(terminate.danger().confirm(question("End")).done())
+        .into_markup()
+        .and(terminate.danger().confirm(question("End")).into_markup())
 }
 
 /// Renders the form that reruns an ended instance, or that raises an event for any other.
@@ -308,7 +308,7 @@ fn raise_or_rerun(visit: &PageVisit, details: &WorkflowDetails) -> Markup {
         let form = form
             .text_area("Another input for that step, as JSON", "", "")
             .only_if(details.parent.is_none());
-        panel("rerun", "Run it again").body(form.primary().with_output().done())
+        panel("rerun", "Run it again").body(form.primary().with_output().into_markup())
     } else {
         let request = about!(
             line,
@@ -324,7 +324,7 @@ fn raise_or_rerun(visit: &PageVisit, details: &WorkflowDetails) -> Markup {
         panel("raise", "Raise an event").body(
             form.primary()
                 .only_if(line.status != WorkflowPhase::Stalled)
-                .done(),
+                .into_markup(),
         )
     }
 }
@@ -372,7 +372,7 @@ fn timeline(visit: &PageVisit, details: &WorkflowDetails) -> Markup {
         table.row(index, tone, cells);
     }
 
-    let table = table.or_empty(
+    let table = table.render_or_placeholder(
         "No steps yet",
         "They appear when a worker runs the instance.",
     );

@@ -9,7 +9,7 @@
 use std::sync::Weak;
 
 use bytes::Bytes;
-use callboard_http::client::http1::OPEN;
+use callboard_http::client::http1::ALWAYS_OPEN;
 use callboard_http::grpc::Code;
 use callboard_policy::resiliency::retry::FailureKind;
 use callboard_proto::dapr::runtime::{
@@ -28,7 +28,7 @@ use crate::Error;
 const LIST_BINDINGS_PATH: &str = "/dapr.proto.runtime.v1.AppCallback/ListInputBindings";
 const ON_EVENT_PATH: &str = "/dapr.proto.runtime.v1.AppCallback/OnBindingEvent";
 /// The share of the app's concurrency that these gRPC calls use.
-const USER: &str = "binding";
+const SHARE_NAME: &str = "binding";
 /// The maximum number of characters kept from a failure response.
 const MAX_ERROR_CHARS: usize = 256;
 
@@ -90,12 +90,12 @@ impl AppChannel {
     ///
     /// # Errors
     ///
-    /// The errors of [`AppChannel::call_if`], and [`Error::Lost`] if the app reports an error of
+    /// The errors of [`AppChannel::call_gated`], and [`Error::Lost`] if the app reports an error of
     /// its own, which leaves the result unknown.
     pub async fn wants_binding(&self, binding: &str, route: &Uri) -> Result<bool, Error> {
         if self.speaks_grpc() {
             return match self
-                .callback(USER, LIST_BINDINGS_PATH, &(), HeaderMap::new())
+                .callback(SHARE_NAME, LIST_BINDINGS_PATH, &(), HeaderMap::new())
                 .await?
             {
                 Ok(list) => {
@@ -125,7 +125,7 @@ impl AppChannel {
     ///
     /// # Errors
     ///
-    /// The same as for [`AppChannel::call_if`]. A failure that the app reports is a response.
+    /// The same as for [`AppChannel::call_gated`]. A failure that the app reports is a response.
     pub async fn send_binding_event(&self, event: InputEvent<'_>) -> Result<InputResponse, Error> {
         let delivery =
             self.stats()
@@ -161,7 +161,7 @@ impl AppChannel {
             };
 
             let result = self
-                .callback(USER, ON_EVENT_PATH, &message, headers)
+                .callback(SHARE_NAME, ON_EVENT_PATH, &message, headers)
                 .await?;
             return Ok(match result {
                 Ok(response) => InputResponse::Handled(
@@ -211,7 +211,7 @@ impl AppChannel {
         *request.uri_mut() = route.clone();
         *request.headers_mut() = headers;
 
-        self.call_on(self.inner.transport_if_healthy()?, request, OPEN)
+        self.call_over_http(self.inner.transport_if_healthy()?, request, ALWAYS_OPEN)
             .await
     }
 }

@@ -68,7 +68,7 @@ impl StreamResponses {
             return;
         };
 
-        let mut state = self.app.inner.events.state.lock();
+        let mut state = self.app.inner.event_streams.state.lock();
         let waiter = state
             .open
             .get_mut(&self.stream)
@@ -105,7 +105,7 @@ impl AppChannel {
 
         let (requests, receiver) = mpsc::channel(STREAM_CAPACITY);
         let stream = {
-            let mut state = self.inner.events.state.lock();
+            let mut state = self.inner.event_streams.state.lock();
             let stream = state.table.open(types);
             state.open.insert(
                 stream,
@@ -116,7 +116,7 @@ impl AppChannel {
             );
             stream
         };
-        self.inner.publish();
+        self.inner.publish_view();
 
         Ok((
             StreamResponses {
@@ -131,7 +131,7 @@ impl AppChannel {
     pub fn end_streams(&self) {
         let open: Vec<_> = self
             .inner
-            .events
+            .event_streams
             .state
             .lock()
             .open
@@ -155,7 +155,7 @@ pub struct SpeaksHttp;
 impl AppChannelInner {
     fn end_stream(&self, stream: StreamId) {
         let ended = {
-            let mut state = self.events.state.lock();
+            let mut state = self.event_streams.state.lock();
             state.table.close(stream);
             state.open.remove(&stream)
         };
@@ -163,7 +163,7 @@ impl AppChannelInner {
         // Withdraw the types first. Dropping the stream then tells the waiting callers that they
         // get no response.
         if ended.is_some() {
-            self.publish();
+            self.publish_view();
         }
         drop(ended);
     }
@@ -187,7 +187,7 @@ impl ActorEventStreams {
     ) -> Result<Response<Bytes>, Error> {
         let stream_request = StreamRequest::parse(request)
             .ok_or_else(|| Error::Invalid("not a request about an actor".to_owned()))?;
-        let is_end = stream_request.is_deactivation();
+        let is_deactivation = stream_request.is_deactivation();
         let actor = (
             stream_request.actor_type.clone(),
             stream_request.actor_id.clone(),
@@ -210,7 +210,7 @@ impl ActorEventStreams {
             return Err(Error::Forbidden);
         }
 
-        let activated_actor = (!is_end).then(|| actor.clone());
+        let activated_actor = (!is_deactivation).then(|| actor.clone());
         let (_waiting, response) = self
             .register_request(stream, id, activated_actor)
             .ok_or_else(not_hosted)?;
@@ -219,13 +219,13 @@ impl ActorEventStreams {
             .await
             .map_err(|_dropped| Error::Lost("the app's event stream has ended".to_owned()));
 
-        if is_end && response.is_ok() {
+        if is_deactivation && response.is_ok() {
             self.state.lock().table.remove_instance(&actor, stream);
         }
         response.map(|mut response| {
             // If the app never had this instance, it responds with an error. The instance is gone
             // either way.
-            if is_end && presence == InstancePresence::Possible {
+            if is_deactivation && presence == InstancePresence::Possible {
                 *response.status_mut() = StatusCode::OK;
             }
             response

@@ -9,8 +9,8 @@ use std::pin::Pin;
 
 use bytes::{Bytes, BytesMut};
 use callboard_http::body::Body;
-use callboard_http::client::http1::OPEN;
-use callboard_http::grpc::status::{GRPC, code_from_headers, to_http_status};
+use callboard_http::client::http1::ALWAYS_OPEN;
+use callboard_http::grpc::status::{GRPC_CONTENT_TYPE, code_from_headers, to_http_status};
 use callboard_http::grpc::{Code, GrpcStatus, frame, headers};
 use callboard_http::internal_headers;
 use callboard_proto::Any;
@@ -27,7 +27,7 @@ use super::request_metrics::SentRpc;
 use super::transport::AppTransport;
 use super::{AppChannel, AppChannelInner};
 use crate::Error;
-use crate::shares::invocation_user;
+use crate::shares::invocation_share_name;
 
 pub(super) const ON_INVOKE: &str = "/dapr.proto.runtime.v1.AppCallback/OnInvoke";
 const ON_JOB: &str = "/dapr.proto.runtime.v1.AppCallback/OnJobEvent";
@@ -61,20 +61,20 @@ impl AppChannel {
     }
 
     /// Calls the gRPC method at `path`, and returns the encoded response message or the error
-    /// status. The call uses `user`'s share of the app's concurrency.
+    /// status. The call uses `share_name`'s share of the app's concurrency.
     ///
     /// # Errors
     ///
-    /// The errors of [`AppChannel::call_if`], and [`Error::NotInitialized`] if the app has no port.
+    /// The errors of [`AppChannel::call_gated`], and [`Error::NotInitialized`] if the app has no port.
     pub async fn callback(
         &self,
-        user: &str,
+        share_name: &str,
         path: &'static str,
         message: &impl Message,
         metadata: HeaderMap,
     ) -> Result<Result<Bytes, GrpcStatus>, Error> {
         let transport = self.inner.transport_if_healthy()?;
-        let _slot = self.inner.acquire_slot(user).await?;
+        let _slot = self.inner.acquire_slot(share_name).await?;
         Ok(call(&self.inner, transport, path, message, metadata)
             .await?
             .1)
@@ -89,9 +89,12 @@ impl AppChannel {
             ));
         }
 
-        let user = invocation_user(request.headers());
-        let slot = inner.acquire_slot(user).await?;
-        let (head, response) = inner.exchange(transport, request, OPEN).await?.into_parts();
+        let share_name = invocation_share_name(request.headers());
+        let slot = inner.acquire_slot(share_name).await?;
+        let (head, response) = inner
+            .exchange(transport, request, ALWAYS_OPEN)
+            .await?
+            .into_parts();
         let body = response
             .into_body(Some(slot))
             .map_err(|reason| Error::Invalid(reason.to_owned()))?;
@@ -278,12 +281,17 @@ async fn exchange(
     *request.method_mut() = Method::POST;
     *request.uri_mut() = Uri::from_static(path);
     *request.headers_mut() = metadata;
-    request.headers_mut().insert(CONTENT_TYPE, GRPC);
+    request
+        .headers_mut()
+        .insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     request
         .headers_mut()
         .insert(TE, HeaderValue::from_static("trailers"));
 
-    let (mut head, response) = inner.exchange(transport, request, OPEN).await?.into_parts();
+    let (mut head, response) = inner
+        .exchange(transport, request, ALWAYS_OPEN)
+        .await?
+        .into_parts();
     if let Some(status) = GrpcStatus::take(&mut head.headers) {
         return Ok((head.headers, Err(status)));
     }

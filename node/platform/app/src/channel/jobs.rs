@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use callboard_base::clock;
 use callboard_dapr::reminder::job;
-use callboard_http::client::http1::OPEN;
+use callboard_http::client::http1::ALWAYS_OPEN;
 use callboard_http::grpc::frame;
 use callboard_proto::value::Kind;
 use callboard_proto::{Any, ListValue, Struct, Value};
@@ -43,7 +43,7 @@ impl AppChannel {
     ///
     /// # Errors
     ///
-    /// The errors of [`AppChannel::call_if`], and [`Error::NotInitialized`] if the app has no port.
+    /// The errors of [`AppChannel::call_gated`], and [`Error::NotInitialized`] if the app has no port.
     /// A failure that the app reports is a response.
     pub async fn run_job(
         &self,
@@ -115,7 +115,7 @@ impl AppChannel {
                 request
                     .headers_mut()
                     .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-                self.call_on(transport, request, OPEN).await?
+                self.call_over_http(transport, request, ALWAYS_OPEN).await?
             }
         };
 
@@ -144,7 +144,7 @@ fn to_http_body(data: Any) -> Result<Bytes, OverBudget> {
 
 /// Decodes a `google.protobuf.Value` as JSON. Returns `None` if the bytes are not such a value.
 fn decode_json(encoded: &[u8]) -> Result<Option<Json>, OverBudget> {
-    let _memory = frame::hold_fields("google.protobuf.Value", encoded)?;
+    let _memory = frame::reserve_field_memory("google.protobuf.Value", encoded)?;
     Ok(Value::decode(encoded).ok().map(value_to_json))
 }
 

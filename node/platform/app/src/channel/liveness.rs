@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::problems::{Problem, kinds};
-use callboard_http::client::http1::{OPEN, SendError};
+use callboard_http::client::http1::{ALWAYS_OPEN, SendError};
 use callboard_util::Instant;
 use http::Method;
 
@@ -86,7 +86,7 @@ async fn responds_to_probe(inner: &AppChannelInner, probes: &AppTransport) -> bo
     let mut probe = empty_request(Method::GET, PROBE_PATH);
     inner.set_host_and_token(probe.headers_mut());
     matches!(
-        probes.send(probe, OPEN).await,
+        probes.send(probe, ALWAYS_OPEN).await,
         Ok(_) | Err(SendError::Malformed(_))
     )
 }

@@ -102,33 +102,33 @@ pub async fn stream_body(response: AppResponse) -> Body {
 /// Makes the body of an invocation's response. The body holds `slot` until it ends.
 pub(super) async fn stream_app_body(
     response: AppResponse,
-    inner: Option<Arc<AppChannelInner>>,
+    channel: Option<Arc<AppChannelInner>>,
     slot: Option<AppSlot>,
 ) -> Body {
     let mut response = response;
-    let mut ready = BytesMut::new();
+    let mut later_chunks = BytesMut::new();
     let declared = response.declared_length();
-    let mut first: Option<Bytes> = None;
+    let mut first_chunk: Option<Bytes> = None;
 
     // Take the chunks that have already arrived, without waiting for more.
     let rest = loop {
         if response.is_end() {
-            return Body::full(concat_chunks(first, ready));
+            return Body::full(concat_chunks(first_chunk, later_chunks));
         }
         match std::future::poll_fn(|cx| Poll::Ready(response.poll_chunk(cx))).await {
-            Poll::Ready(None) => return Body::full(concat_chunks(first, ready)),
-            Poll::Ready(Some(Ok(chunk))) if first.is_none() => first = Some(chunk),
-            Poll::Ready(Some(Ok(chunk))) => ready.extend_from_slice(&chunk),
+            Poll::Ready(None) => return Body::full(concat_chunks(first_chunk, later_chunks)),
+            Poll::Ready(Some(Ok(chunk))) if first_chunk.is_none() => first_chunk = Some(chunk),
+            Poll::Ready(Some(Ok(chunk))) => later_chunks.extend_from_slice(&chunk),
             Poll::Ready(Some(Err(error))) => break BodyRest::Failed(error),
             Poll::Pending => break BodyRest::Streaming(response),
         }
-        if ready.len() as u64 > MAX_EAGER_READ_BYTES {
+        if later_chunks.len() as u64 > MAX_EAGER_READ_BYTES {
             break BodyRest::Streaming(response);
         }
     };
 
-    let head = concat_chunks(first, ready);
-    Body::stream(StreamedBody::new(head, rest, declared, inner, slot))
+    let buffered = concat_chunks(first_chunk, later_chunks);
+    Body::stream(StreamedBody::new(buffered, rest, declared, channel, slot))
 }
 
 fn concat_chunks(first: Option<Bytes>, more: BytesMut) -> Bytes {
@@ -147,12 +147,12 @@ fn concat_chunks(first: Option<Bytes>, more: BytesMut) -> Bytes {
 /// A body that has not arrived completely.
 struct StreamedBody {
     /// The data that arrived together with the head.
-    head: Bytes,
+    buffered: Bytes,
     rest: BodyRest,
     /// How many bytes of the declared length are still missing.
     remaining: Option<u64>,
     /// The app channel, which learns of a broken connection. `None` for external endpoints.
-    inner: Option<Arc<AppChannelInner>>,
+    channel: Option<Arc<AppChannelInner>>,
     _slot: Option<AppSlot>,
 }
 
@@ -165,17 +165,17 @@ enum BodyRest {
 
 impl StreamedBody {
     fn new(
-        head: Bytes,
+        buffered: Bytes,
         rest: BodyRest,
         remaining: Option<u64>,
-        inner: Option<Arc<AppChannelInner>>,
+        channel: Option<Arc<AppChannelInner>>,
         slot: Option<AppSlot>,
     ) -> Self {
         Self {
-            head,
+            buffered,
             rest,
             remaining,
-            inner,
+            channel,
             _slot: slot,
         }
     }
@@ -189,8 +189,8 @@ impl http_body::Body for StreamedBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
-        if !self.head.is_empty() {
-            let chunk = std::mem::take(&mut self.head);
+        if !self.buffered.is_empty() {
+            let chunk = std::mem::take(&mut self.buffered);
             if let Some(remaining) = &mut self.remaining {
                 *remaining = remaining.saturating_sub(chunk.len() as u64);
             }
@@ -215,15 +215,15 @@ impl http_body::Body for StreamedBody {
             BodyRest::Ended => return Poll::Ready(None),
         };
 
-        if let Some(inner) = &self.inner {
-            inner.on_connection_failed();
+        if let Some(channel) = &self.channel {
+            channel.on_connection_failed();
         }
         self.rest = BodyRest::Ended;
         Poll::Ready(Some(Err(body::Error::Aborted(failure))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.head.is_empty()
+        self.buffered.is_empty()
             && match &self.rest {
                 BodyRest::Streaming(response) => response.is_end(),
                 BodyRest::Failed(_) => false,

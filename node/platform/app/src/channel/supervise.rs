@@ -16,7 +16,7 @@ use callboard_base::tasks::Tasks;
 use callboard_config::AppConfig;
 use callboard_dapr::actor_config::{self, HostedTypes};
 use callboard_http::body::Body;
-use callboard_http::client::http1::{OPEN, SendError};
+use callboard_http::client::http1::{ALWAYS_OPEN, SendError};
 use callboard_http::client::net::DialError;
 use callboard_util::Instant;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
@@ -75,7 +75,7 @@ pub(super) async fn run(
         transport,
         probes: &probes,
         reads_config: plan.read_config,
-        refusals: 0,
+        failed_dials: 0,
         probed_at: never,
         config_requested_at: never,
         config_failures: 0,
@@ -99,7 +99,7 @@ struct AppSupervisor<'a> {
     probes: &'a AppTransport,
     reads_config: bool,
     /// How many times in a row the port has not accepted a connection.
-    refusals: u32,
+    failed_dials: u32,
     /// When the last health probe was sent.
     probed_at: Instant,
     /// When the configuration was last requested.
@@ -127,7 +127,7 @@ impl AppSupervisor<'_> {
         let port = self.transport.address().port;
         match self.is_port_open().await {
             Some(true) => {
-                self.refusals = 0;
+                self.failed_dials = 0;
                 self.config_failures = 0;
                 tracing::info!(port, "application discovered on port {port}");
                 self.inner.observe(AppEvent::Accepted);
@@ -137,8 +137,8 @@ impl AppSupervisor<'_> {
             None => {}
         }
 
-        self.refusals = self.refusals.saturating_add(1);
-        if self.refusals == DIALS_BEFORE_LOG && !self.inner.draining.load(Ordering::Acquire) {
+        self.failed_dials = self.failed_dials.saturating_add(1);
+        if self.failed_dials == DIALS_BEFORE_LOG && !self.inner.draining.load(Ordering::Acquire) {
             tracing::info!(port, "waiting for the application to listen on port {port}");
         }
         tokio::time::sleep(DIAL_INTERVAL).await;
@@ -203,7 +203,7 @@ impl AppSupervisor<'_> {
             AppTransport::Http1(_) | AppTransport::Http2(_) => {
                 let mut request = empty_request(Method::GET, path);
                 self.inner.set_host_and_token(request.headers_mut());
-                let response = match self.probes.send(request, OPEN).await {
+                let response = match self.probes.send(request, ALWAYS_OPEN).await {
                     // The response is not HTTP: the app runs, but has no such check.
                     Err(SendError::Malformed(_)) => {
                         *status = StatusCode::OK;
@@ -221,15 +221,15 @@ impl AppSupervisor<'_> {
     /// Whether to fetch the configuration again, because the app has not returned it yet or an
     /// undeclared type was called. Some time must have passed since the last request.
     fn needs_config_refresh(&self) -> bool {
-        let missed = Instant(self.inner.missed_type_at.load(Ordering::Acquire));
+        let missed_type_at = Instant(self.inner.missed_type_at.load(Ordering::Acquire));
         let now = clock::monotonic();
         if self.config_failures > 0 {
             return now.saturating_since(self.config_requested_at) >= CONFIG_REFRESH_INTERVAL;
         }
 
         self.reads_config
-            && missed > self.config_refreshed_at
-            && now.saturating_since(missed) < MISSED_TYPE_WINDOW
+            && missed_type_at > self.config_refreshed_at
+            && now.saturating_since(missed_type_at) < MISSED_TYPE_WINDOW
             && now.saturating_since(self.config_requested_at) >= CONFIG_RETRY_DELAY
     }
 
@@ -268,7 +268,10 @@ impl AppSupervisor<'_> {
             .headers_mut()
             .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
 
-        let response = self.inner.send(self.transport, request, OPEN).await?;
+        let response = self
+            .inner
+            .send(self.transport, request, ALWAYS_OPEN)
+            .await?;
         let (head, body) = response.into_parts();
         if head.status != StatusCode::OK {
             return Ok((head.status, Bytes::new()));
@@ -348,8 +351,8 @@ impl AppSupervisor<'_> {
         let was_woken = self
             .sleep_unless_woken(until_probe.min(WATCH_INTERVAL))
             .await;
-        self.transport.sweep();
-        self.probes.sweep();
+        self.transport.close_idle_connections();
+        self.probes.close_idle_connections();
 
         if self.is_port_open().await == Some(false) {
             self.inner.on_port_refused();

@@ -91,7 +91,7 @@ async fn a_call_carries_host_and_app_token_and_returns_the_whole_answer() {
     request
         .headers_mut()
         .insert(API_TOKEN, HeaderValue::from_static("of the caller"));
-    let response = rig.channel.call_if(request, OPEN).await.unwrap();
+    let response = rig.channel.call_gated(request, ALWAYS_OPEN).await.unwrap();
     assert_eq!(
         (response.status().as_u16(), response.body().as_ref()),
         (207, &b"done"[..])
@@ -118,7 +118,10 @@ async fn calls_one_after_another_share_a_connection() {
     let rig = AppChannelRig::new(tasks, config(&app));
     rig.until(|view| view.config_read).await;
     for _ in 0..10 {
-        rig.channel.call_if(put("/x", ""), OPEN).await.unwrap();
+        rig.channel
+            .call_gated(put("/x", ""), ALWAYS_OPEN)
+            .await
+            .unwrap();
     }
     // The supervisor's dials (one to find the port, then one a second) carry no request.
     assert!(app.accepted() <= 5, "{}", app.accepted());
@@ -153,7 +156,11 @@ async fn a_connection_that_the_app_closed_while_idle_is_replaced_before_anything
     .await;
     let rig = AppChannelRig::new(tasks, config(&app));
     for _ in 0..3 {
-        let response = rig.channel.call_if(put("/x", "b"), OPEN).await.unwrap();
+        let response = rig
+            .channel
+            .call_gated(put("/x", "b"), ALWAYS_OPEN)
+            .await
+            .unwrap();
         assert_eq!(response.body(), "ok");
         while !was_closed.recv().await.unwrap().starts_with("PUT") {}
     }
@@ -185,7 +192,11 @@ async fn a_request_is_not_repeated_if_the_app_closes_the_connection_after_it() {
             ..config(&app)
         },
     );
-    let error = rig.channel.call_if(put("/x", "b"), OPEN).await.unwrap_err();
+    let error = rig
+        .channel
+        .call_gated(put("/x", "b"), ALWAYS_OPEN)
+        .await
+        .unwrap_err();
     assert!(matches!(error, Error::Lost(_)), "{error:?}");
     assert!(
         error
@@ -228,7 +239,8 @@ async fn a_request_counts_as_not_sent_if_an_app_that_shuts_down_has_not_read_it(
             drop(stream);
             listener
         };
-        let (response, _listener) = tokio::join!(rig.channel.call_if(put("/x", body), OPEN), app);
+        let (response, _listener) =
+            tokio::join!(rig.channel.call_gated(put("/x", body), ALWAYS_OPEN), app);
 
         let error = response.unwrap_err();
         assert_eq!(
@@ -250,7 +262,7 @@ async fn a_closed_port_means_that_nothing_was_sent() {
     // The port closes when the listener's task ends. Until then, a call may succeed, and its
     // connection may be reset before or after the request was written.
     let refusal = loop {
-        match rig.channel.call_if(put("/x", ""), OPEN).await {
+        match rig.channel.call_gated(put("/x", ""), ALWAYS_OPEN).await {
             Err(Error::NotSent(text)) if text.contains("connection refused") => break text,
             Err(Error::NotSent(_) | Error::Lost(_)) | Ok(_) => tokio::task::yield_now().await,
             Err(error) => panic!("{error:?}"),
@@ -290,7 +302,10 @@ async fn an_app_without_a_config_hosts_nothing_and_is_not_asked_again() {
     let rig = AppChannelRig::new(tasks, config(&app));
     let view = rig.until(|view| view.config_read).await;
     assert!(view.hosted.is_none_or(|hosted| hosted.types.is_empty()));
-    rig.channel.call_if(put("/x", ""), OPEN).await.unwrap();
+    rig.channel
+        .call_gated(put("/x", ""), ALWAYS_OPEN)
+        .await
+        .unwrap();
     let asked: Vec<_> = app.calls().into_iter().map(|call| call.path).collect();
     assert_eq!(asked, ["/dapr/config", "/x"]);
     rig.end().await;
@@ -317,7 +332,11 @@ async fn a_body_shorter_than_declared_is_an_error() {
             ..config(&app)
         },
     );
-    let error = rig.channel.call_if(put("/x", ""), OPEN).await.unwrap_err();
+    let error = rig
+        .channel
+        .call_gated(put("/x", ""), ALWAYS_OPEN)
+        .await
+        .unwrap_err();
     assert!(matches!(error, Error::Lost(_)), "{error:?}");
     let streamed = rig
         .channel
@@ -362,7 +381,7 @@ async fn a_body_that_ends_with_the_apps_process_is_an_error() {
     let (channel, call) = (rig.channel.clone(), oneshot::channel());
     rig.tasks.spawn(TaskKind::Work, "call", async move {
         call.0
-            .send(channel.call_if(put("/x", ""), OPEN).await)
+            .send(channel.call_gated(put("/x", ""), ALWAYS_OPEN).await)
             .unwrap();
     });
     begun.recv().await.unwrap();
@@ -387,11 +406,11 @@ async fn the_head_and_the_body_of_an_answer_have_limits() {
     });
     let rig = AppChannelRig::new(tasks, config(&app));
     assert!(matches!(
-        rig.channel.call_if(put("/head", ""), OPEN).await,
+        rig.channel.call_gated(put("/head", ""), ALWAYS_OPEN).await,
         Err(Error::Lost(_))
     ));
     assert!(matches!(
-        rig.channel.call_if(put("/body", ""), OPEN).await,
+        rig.channel.call_gated(put("/body", ""), ALWAYS_OPEN).await,
         Err(Error::TooLarge { limit: 1_048_576 })
     ));
     rig.end().await;
@@ -430,13 +449,13 @@ async fn calls_wait_for_max_concurrency_and_a_cancelled_call_frees_its_slot() {
             ..config(&app)
         },
     );
-    let mut hanging = Box::pin(rig.channel.call_if(put("/hang", ""), OPEN));
+    let mut hanging = Box::pin(rig.channel.call_gated(put("/hang", ""), ALWAYS_OPEN));
     tokio::select! {
         biased;
         response = &mut hanging => panic!("{response:?}"),
         arrival = arrivals.recv() => arrival.unwrap(),
     }
-    let mut waiting = Box::pin(rig.channel.call_if(put("/x", ""), OPEN));
+    let mut waiting = Box::pin(rig.channel.call_gated(put("/x", ""), ALWAYS_OPEN));
     assert!(futures_util::poll!(&mut waiting).is_pending());
     assert!(
         arrivals.try_recv().is_err(),
@@ -561,17 +580,20 @@ async fn calls_are_refused_while_health_checks_fail() {
     );
     rig.until(|view| view.port_open).await;
     assert!(matches!(
-        rig.channel.call_if(put("/x", ""), OPEN).await,
+        rig.channel.call_gated(put("/x", ""), ALWAYS_OPEN).await,
         Err(Error::Unhealthy)
     ));
     app.respond_with("/custom", 204, "");
     rig.until(|view| view.hosted.is_some()).await;
-    rig.channel.call_if(put("/x", ""), OPEN).await.unwrap();
+    rig.channel
+        .call_gated(put("/x", ""), ALWAYS_OPEN)
+        .await
+        .unwrap();
     app.respond_with("/custom", 503, "");
     let view = rig.until(|view| !view.healthy).await;
     assert!(view.hosted.is_none() && view.app_process == 0);
     assert!(matches!(
-        rig.channel.call_if(put("/x", ""), OPEN).await,
+        rig.channel.call_gated(put("/x", ""), ALWAYS_OPEN).await,
         Err(Error::Unhealthy)
     ));
     app.respond_with("/custom", 204, "");
@@ -664,11 +686,11 @@ async fn requests_without_an_answer_count_as_500_unless_the_node_has_refused_the
         request
     };
     assert!(matches!(
-        rig.channel.call_if(put("/lost", ""), OPEN).await,
+        rig.channel.call_gated(put("/lost", ""), ALWAYS_OPEN).await,
         Err(Error::Lost(_))
     ));
     assert!(matches!(
-        rig.channel.call_if(put("/refused", ""), &|| false).await,
+        rig.channel.call_gated(put("/refused", ""), &|| false).await,
         Err(Error::Forbidden)
     ));
     assert!(matches!(
@@ -709,7 +731,7 @@ async fn an_app_stays_healthy_while_slow_calls_use_up_its_connection() {
     };
     let rig = AppChannelRig::new(tasks, config);
     rig.until(|view| view.hosted.is_some()).await;
-    let calls = (0..MAX_STREAMS).map(|_| rig.channel.call_if(put("/slow", ""), OPEN));
+    let calls = (0..MAX_STREAMS).map(|_| rig.channel.call_gated(put("/slow", ""), ALWAYS_OPEN));
     let probed = async {
         app.wait_for(MAX_STREAMS as usize, "/slow", TIMEOUT).await;
         app.wait_for(app.count("/healthz") + 2, "/healthz", TIMEOUT)
@@ -726,7 +748,9 @@ async fn without_an_app_the_channel_is_not_initialized() {
     let tasks = Tasks::new();
     let channel = AppChannel::start(None, "own", None, &tasks, LIMITS, AppCalls::default());
     assert!(matches!(
-        channel.call_if(put("/actors/t/i/method/m", ""), OPEN).await,
+        channel
+            .call_gated(put("/actors/t/i/method/m", ""), ALWAYS_OPEN)
+            .await,
         Err(Error::NotSent(_))
     ));
     let request = Request::new(Body::empty());
@@ -751,7 +775,7 @@ async fn an_h2c_app_is_called_over_one_connection() {
         },
     );
     let bodies: [&'static str; 3] = ["null", "{\"a\":1}", ""];
-    let calls = bodies.map(|body| rig.channel.call_if(put("/x?y=1", body), OPEN));
+    let calls = bodies.map(|body| rig.channel.call_gated(put("/x?y=1", body), ALWAYS_OPEN));
     for (answered, body) in futures_util::future::join_all(calls)
         .await
         .into_iter()
@@ -787,7 +811,10 @@ async fn an_idle_http2_connection_is_closed_after_its_time() {
         )
         .unwrap();
         for _ in 0..2 {
-            let answered = pool.send(Request::new(Body::empty()), OPEN).await.unwrap();
+            let answered = pool
+                .send(Request::new(Body::empty()), ALWAYS_OPEN)
+                .await
+                .unwrap();
             pool.sweep();
             assert_eq!(answered.into_body().collect(9).await.unwrap().unwrap(), "");
         }
@@ -811,7 +838,7 @@ async fn an_https_app_is_called_whatever_its_certificate() {
     );
     assert_eq!(
         rig.channel
-            .call_if(put("/x", ""), OPEN)
+            .call_gated(put("/x", ""), ALWAYS_OPEN)
             .await
             .unwrap()
             .body(),
@@ -843,7 +870,7 @@ async fn an_app_that_listens_only_on_the_ipv6_loopback_address_is_found() {
     rig.until(|view| view.hosted.is_some()).await;
     assert_eq!(
         rig.channel
-            .call_if(put("/x", ""), OPEN)
+            .call_gated(put("/x", ""), ALWAYS_OPEN)
             .await
             .unwrap()
             .body()

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use callboard_http::body::Body;
-use callboard_http::client::http1::OPEN;
+use callboard_http::client::http1::ALWAYS_OPEN;
 use callboard_http::grpc::{Code, frame};
 use callboard_proto::Struct;
 use callboard_proto::dapr::runtime::ListTopicSubscriptionsResponse;
@@ -17,7 +17,7 @@ use super::{AppChannel, grpc, jobs};
 use crate::{Error, path};
 
 /// The share of the app's concurrency that event deliveries use.
-pub const TOPICS_USER: &str = "topics";
+pub const TOPICS_SHARE: &str = "topics";
 
 const LIST_SUBSCRIPTIONS_PATH: &str = "/dapr.proto.runtime.v1.AppCallback/ListTopicSubscriptions";
 /// The largest list of subscriptions, in bytes.
@@ -86,7 +86,10 @@ impl AppChannel {
             .headers_mut()
             .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
 
-        let (head, body) = inner.send(transport, request, OPEN).await?.into_parts();
+        let (head, body) = inner
+            .send(transport, request, ALWAYS_OPEN)
+            .await?
+            .into_parts();
         Ok(match head.status {
             StatusCode::NOT_FOUND
             | StatusCode::METHOD_NOT_ALLOWED
@@ -106,7 +109,7 @@ impl AppChannel {
     ///
     /// # Errors
     ///
-    /// The errors of [`AppChannel::call_if`], and [`Error::Invalid`] if the route is not a valid
+    /// The errors of [`AppChannel::call_gated`], and [`Error::Invalid`] if the route is not a valid
     /// URI.
     pub async fn post_event(
         &self,
@@ -120,7 +123,7 @@ impl AppChannel {
         *request.method_mut() = Method::POST;
         *request.uri_mut() = route_uri(route)?;
         *request.headers_mut() = headers;
-        self.call_on(transport, request, OPEN).await
+        self.call_over_http(transport, request, ALWAYS_OPEN).await
     }
 }
 
@@ -137,7 +140,7 @@ pub fn json_to_struct(fields: serde_json::Map<String, serde_json::Value>) -> Str
 fn route_uri(route: &str) -> Result<Uri, Error> {
     let (method, query) = route.split_at(route.find('?').unwrap_or(route.len()));
     let mut uri = "/".to_owned();
-    path::push_verbatim(&mut uri, method.trim_start_matches('/').as_bytes());
+    path::push_keeping_escapes(&mut uri, method.trim_start_matches('/').as_bytes());
     uri.push_str(query);
     Uri::try_from(uri).map_err(|error| {
         Error::Invalid(format!("the route of the subscription is no URI: {error}"))

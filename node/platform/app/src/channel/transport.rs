@@ -44,10 +44,10 @@ impl AppTransport {
         };
         let connections = descriptors::budget().to_app;
         let pool = http1::PoolLimits {
-            connections,
-            idle: connections,
+            max_connections: connections,
+            max_idle: connections,
             idle_timeout: IDLE_TIMEOUT,
-            head: limits.head,
+            max_head_bytes: limits.head,
         };
 
         match app.protocol {
@@ -119,7 +119,7 @@ impl AppTransport {
     }
 
     /// Closes connections that have been idle for too long.
-    pub fn sweep(&self) {
+    pub fn close_idle_connections(&self) {
         match self {
             AppTransport::Http1(pool) => pool.sweep(),
             AppTransport::Http2(pool) | AppTransport::Grpc(pool) => pool.sweep(),
@@ -141,11 +141,11 @@ fn server_name(app: &AppConfig) -> Option<ServerName<'static>> {
 fn http2_pool(
     app: &AppConfig,
     address: ServerAddress,
-    idle_for: Duration,
+    idle_timeout: Duration,
     tasks: &Tasks,
     limits: ChannelLimits,
 ) -> Option<Arc<http2::Http2Pool>> {
-    let pool = http2::Http2Pool::new(address, limits.metadata, idle_for, tasks.clone());
+    let pool = http2::Http2Pool::new(address, limits.metadata, idle_timeout, tasks.clone());
     pool.inspect_err(|error| {
         tracing::error!(
             address = app.address,

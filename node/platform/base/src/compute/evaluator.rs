@@ -25,7 +25,7 @@ pub const SUBCOMMAND: &str = "__evaluate";
 const STEPS_PER_TICK: u64 = 2_500_000;
 /// Bytes of a child that do not count as body memory. A child that has more after its response is
 /// ended.
-const FREE_BYTES: u64 = 16 << 20;
+const UNCHARGED_BYTES: u64 = 16 << 20;
 
 /// Makes the response to a request.
 pub type Evaluate = fn(&[&str]) -> Vec<String>;
@@ -126,7 +126,7 @@ impl ChildMeter<'_> {
             .spend(unpaid * STEPS_PER_TICK + STEPS_PER_TICK / 64)
             .map_err(io::Error::other)?;
 
-        let bytes = self.child.resident_bytes()?.saturating_sub(FREE_BYTES);
+        let bytes = self.child.resident_bytes()?.saturating_sub(UNCHARGED_BYTES);
         self.memory = None;
         self.memory = Some(self.budget.hold(bytes).map_err(io::Error::other)?);
         Ok(bytes)

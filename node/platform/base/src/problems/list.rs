@@ -121,15 +121,15 @@ impl ProblemTable {
         let subjects = self.kinds.entry(problem.kind).or_default();
         let is_new =
             subjects.len() < MAX_SUBJECTS && !subjects.contains_key(truncate(&problem.subject));
-        let is_logged = is_new
+        let should_log = is_new
             || self
                 .last_logged_at
                 .is_none_or(|last| now.saturating_since(last) >= MIN_LOG_INTERVAL);
 
-        if is_logged {
+        if should_log {
             self.last_logged_at = Some(now);
         }
-        is_logged
+        should_log
     }
 
     /// Inserts a problem, or merges it with the entry of the same subject. Drops it if its kind is

@@ -13,9 +13,9 @@ use http::Version;
 
 /// A user may have this many times as many permits as are free. So one user leaves a quarter of all
 /// permits, and several of them leave some, too.
-pub const SHARE: usize = 3;
+pub const USER_SHARE_FACTOR: usize = 3;
 /// The factor that applies to all users of a group together. They leave an eighth of the permits.
-const GROUP_SHARE: usize = 7;
+const GROUP_SHARE_FACTOR: usize = 7;
 /// How many counters each of the two rows has.
 const ROW_LEN: usize = 1_024;
 
@@ -33,8 +33,8 @@ pub struct FairShares {
 pub struct FairPermit {
     shares: Arc<FairShares>,
     /// The hashes under which it counts.
-    user: u64,
-    group: Option<u64>,
+    user_hash: u64,
+    group_hash: Option<u64>,
 }
 
 impl FairShares {
@@ -84,11 +84,11 @@ impl FairShares {
         // If it is refused, dropping it lowers the counts again.
         let permit = FairPermit {
             shares: self.clone(),
-            user,
-            group,
+            user_hash: user,
+            group_hash: group,
         };
-        let is_within_share = user_count <= free.saturating_mul(SHARE)
-            && group_count <= free.saturating_mul(GROUP_SHARE);
+        let is_within_share = user_count <= free.saturating_mul(USER_SHARE_FACTOR)
+            && group_count <= free.saturating_mul(GROUP_SHARE_FACTOR);
         is_within_share.then_some(permit)
     }
 
@@ -110,7 +110,7 @@ impl FairShares {
 
 impl Drop for FairPermit {
     fn drop(&mut self) {
-        for hash in std::iter::once(self.user).chain(self.group) {
+        for hash in std::iter::once(self.user_hash).chain(self.group_hash) {
             for counter in self.shares.counters_for(hash) {
                 counter.fetch_sub(1, Ordering::Relaxed);
             }

@@ -305,7 +305,7 @@ impl PubsubComponent {
                 .sharing
                 .no_publishing
                 .iter()
-                .any(|closed| self.app_topic(closed) == Some(topic))
+                .any(|forbidden| self.app_topic(forbidden) == Some(topic))
     }
 
     /// Whether the scopes let the app subscribe to this topic. A name with a wildcard must be
@@ -316,7 +316,7 @@ impl PubsubComponent {
             .rules
             .read_topic(topic)
             .map_or_else(|_| topic.to_owned(), |(pattern, _)| pattern);
-        let closed: Vec<&str> = self
+        let forbidden: Vec<&str> = self
             .sharing
             .no_subscribing
             .iter()
@@ -327,10 +327,11 @@ impl PubsubComponent {
             .protected
             .iter()
             .map(String::as_str)
-            .chain(closed.iter().copied());
+            .chain(forbidden.iter().copied());
 
         let allows = |topic: &str| {
-            self.scopes.allows(self.scopes.subscribing.as_ref(), topic) && !closed.contains(&topic)
+            self.scopes.allows(self.scopes.subscribing.as_ref(), topic)
+                && !forbidden.contains(&topic)
         };
         allows(topic) && protected.filter(|name| covers(&pattern, name)).all(allows)
     }
@@ -410,7 +411,7 @@ impl ExpandedSettings {
             self.parse(names, NUMBER, |text| text.parse::<u32>().ok())
                 .map(positive)
         };
-        let span = |names| {
+        let duration = |names| {
             self.parse(names, "a duration such as 30s", parse_duration)
                 .map(positive)
         };
@@ -419,7 +420,8 @@ impl ExpandedSettings {
             .find(MAX_EVENTS)
             .is_some_and(|(name, _)| name == REDIS_MAX_LENGTH);
         let max_events = positive(self.parse(MAX_EVENTS, NUMBER, |text| text.parse::<u64>().ok())?);
-        let when_full = self.choice(WHEN_FULL, "refuse or dropOldest", ["refuse", "dropOldest"])?;
+        let drops_oldest =
+            self.is_second_word(WHEN_FULL, "refuse or dropOldest", ["refuse", "dropOldest"])?;
         let concurrency = self.parse(CONCURRENCY, NUMBER, |text| match text {
             // The keywords of RabbitMQ's component.
             "single" => Some(1),
@@ -430,8 +432,8 @@ impl ExpandedSettings {
         Ok(BrokerSettings {
             concurrency: positive(concurrency),
             max_attempts: count(MAX_ATTEMPTS)?,
-            first_retry: span(FIRST_RETRY)?,
-            processing_timeout: span(PROCESSING_TIMEOUT)?,
+            first_retry: duration(FIRST_RETRY)?,
+            processing_timeout: duration(PROCESSING_TIMEOUT)?,
             start: self.start()?,
             retention: self.parse(RETENTION, "a duration such as 24h", |text| {
                 parse_go_duration(text).ok()
@@ -440,10 +442,10 @@ impl ExpandedSettings {
             max_bytes: positive(self.parse(MAX_BYTES, "a size such as 512Mi", |text| {
                 quantity::parse(text).ok()
             })?),
-            max_age: span(MAX_AGE)?,
-            drops_oldest: when_full.unwrap_or(is_redis_max_length && max_events.is_some()),
+            max_age: duration(MAX_AGE)?,
+            drops_oldest: drops_oldest.unwrap_or(is_redis_max_length && max_events.is_some()),
             is_spread: self
-                .choice(ORDER, "topic or none", ["topic", "none"])?
+                .is_second_word(ORDER, "topic or none", ["topic", "none"])?
                 .unwrap_or(false),
         })
     }
@@ -509,7 +511,7 @@ impl ExpandedSettings {
     }
 
     /// Whether the setting has the second of two words.
-    fn choice(
+    fn is_second_word(
         &self,
         names: &[&'static str],
         expected: &'static str,

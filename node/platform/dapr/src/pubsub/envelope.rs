@@ -90,7 +90,7 @@ pub enum Error {
     /// The content type is [`CLOUD_EVENT`], but the data is not a JSON object. The text is the
     /// parser's.
     #[error("{0}")]
-    NoCloudEvent(String),
+    InvalidCloudEvent(String),
     /// The envelope has too many fields.
     #[error(transparent)]
     OverBudget(#[from] OverBudget),
@@ -138,7 +138,7 @@ impl ContentKind {
 pub struct OutgoingEventBuilder<'a> {
     origin: EventOrigin<'a>,
     /// The JSON object of the fields that the origin gives.
-    shared: Bytes,
+    shared_json: Bytes,
     /// The id and the envelope of the last event. The next event uses their memory again.
     id: String,
     json: Vec<u8>,
@@ -226,7 +226,7 @@ impl OutgoingEventBuilder<'_> {
             origin.fill_defaults(&mut fields);
             fields.write_json(b"{}", &mut self.json);
         } else {
-            fields.write_json(&self.shared, &mut self.json);
+            fields.write_json(&self.shared_json, &mut self.json);
         }
 
         Ok(outgoing_event(
@@ -245,7 +245,7 @@ impl<'a> EventOrigin<'a> {
         self.fill_defaults(&mut shared);
         OutgoingEventBuilder {
             origin: self,
-            shared: shared.to_json(),
+            shared_json: shared.to_json(),
             id: String::new(),
             json: Vec::new(),
             chunk: PayloadChunk::default(),

@@ -17,8 +17,8 @@ const CACHE_BYTES: usize = 32 << 10;
 /// The steps to compile any pattern. They limit how many patterns an app can have.
 const PATTERN_STEPS: u64 = 1 << 19;
 /// The steps of an attempt to compile: for a byte of the automaton, and for a byte of the pattern.
-const SIZE_STEPS: usize = 32;
-const TEXT_STEPS: usize = 1 << 10;
+const STEPS_PER_AUTOMATON_BYTE: usize = 32;
+const STEPS_PER_PATTERN_BYTE: usize = 1 << 10;
 /// The steps to compile a class with the flag `i`: the library visits each of up to a million
 /// characters.
 const FOLDING_STEPS: usize = 1 << 21;
@@ -49,12 +49,13 @@ impl CelPattern {
     /// Compiles a pattern into an automaton of at most `max_size` bytes.
     pub fn compile(pattern: &str, max_size: usize, budget: &WorkBudget) -> Result<Self, Error> {
         budget.spend(PATTERN_STEPS)?;
-        let parsing_steps = pattern.len() * TEXT_STEPS + folded_classes(pattern) * FOLDING_STEPS;
+        let parsing_steps =
+            pattern.len() * STEPS_PER_PATTERN_BYTE + folded_classes(pattern) * FOLDING_STEPS;
         let mut builder = RegexBuilder::new(&with_ascii_classes(pattern));
 
         let mut size = INITIAL_SIZE_LIMIT;
         while size <= max_size {
-            budget.spend((parsing_steps + size * SIZE_STEPS) as u64)?;
+            budget.spend((parsing_steps + size * STEPS_PER_AUTOMATON_BYTE) as u64)?;
             match builder
                 .size_limit(size)
                 .dfa_size_limit(size + CACHE_BYTES)
@@ -87,8 +88,11 @@ fn folded_classes(pattern: &str) -> usize {
         return 0;
     }
 
-    let signs = ["[", "&&", "--", "~~", r"\p", r"\P", r"\D", r"\S", r"\W"];
-    signs.iter().map(|sign| pattern.matches(sign).count()).sum()
+    let class_tokens = ["[", "&&", "--", "~~", r"\p", r"\P", r"\D", r"\S", r"\W"];
+    class_tokens
+        .iter()
+        .map(|token| pattern.matches(token).count())
+        .sum()
 }
 
 /// Restricts `\d`, `\s`, `\w` and `\b` to ASCII, as in RE2. The library's `\w` covers all scripts,

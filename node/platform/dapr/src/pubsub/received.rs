@@ -28,7 +28,7 @@ const CORE_FIELDS: [&str; 7] = [
 /// margin is for the fields that the node adds to those of the app.
 const MAX_STORED_FIELDS: u64 = MAX_FIELDS + 24;
 /// The cost of reading or wrapping one byte of an event, in steps (units of CPU work).
-const READING_STEPS: u64 = 2;
+const READING_STEPS_PER_BYTE: u64 = 2;
 
 /// A CloudEvent in JSON.
 #[derive(Debug, Clone)]
@@ -43,10 +43,10 @@ pub struct ReceivedEvent {
 pub enum Error {
     /// The event was published with `rawPayload`, and the subscription does not have that setting.
     #[error("the event is no CloudEvent in JSON: subscribe with the metadata rawPayload to get it")]
-    NoCloudEvent,
+    NotCloudEvent,
     /// `data_base64` is not valid base64.
     #[error("data_base64 of the event is no text in base64")]
-    NoBase64,
+    InvalidBase64,
     /// The envelope has too many fields, or its extensions too many values.
     #[error(transparent)]
     OverBudget(#[from] OverBudget),
@@ -60,7 +60,7 @@ impl ReceivedEvent {
     ) -> u64 {
         // Each entry costs one node of a JSON tree, plus its bytes.
         let entries = metadata.map(|(name, value)| NODE_STEPS + (name.len() + value.len()) as u64);
-        (payload.len() as u64 + entries.sum::<u64>()) * READING_STEPS
+        (payload.len() as u64 + entries.sum::<u64>()) * READING_STEPS_PER_BYTE
     }
 
     /// Reads a stored event.
@@ -75,9 +75,9 @@ impl ReceivedEvent {
     fn read_with_limit(payload: Bytes, max_fields: u64) -> Result<Self, Error> {
         let fields = read_fields(&payload, max_fields).map_err(|error| match error {
             envelope::Error::OverBudget(over) => Error::OverBudget(over),
-            envelope::Error::NoCloudEvent(_)
+            envelope::Error::InvalidCloudEvent(_)
             | envelope::Error::RawPayload(_)
-            | envelope::Error::Rule(_) => Error::NoCloudEvent,
+            | envelope::Error::Rule(_) => Error::NotCloudEvent,
         })?;
 
         let fields = fields
@@ -183,7 +183,7 @@ impl ReceivedEvent {
                 .and_then(|text| STANDARD.decode(text).ok());
             return bytes
                 .map(|bytes| Some(Bytes::from(bytes)))
-                .ok_or(Error::NoBase64);
+                .ok_or(Error::InvalidBase64);
         }
 
         let Some(json) = non_null_field("data") else {

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::pubsub::broker_kind::BrokerKind;
 
 /// The settings that have addresses, URLs or a connection string.
-const ADDRESSES: &[&str] = &[
+const ADDRESS_SETTINGS: &[&str] = &[
     "redisHost",
     "brokers",
     "connectionString",
@@ -38,7 +38,7 @@ const ADDRESSES: &[&str] = &[
     "projectId",
 ];
 /// The settings that choose a part of a server.
-const DATABASES: &[&str] = &[
+const DATABASE_SETTINGS: &[&str] = &[
     "redisDB",
     "sentinelMasterName",
     "database",
@@ -55,7 +55,7 @@ const DATABASES: &[&str] = &[
     "containerName",
     "bucket",
 ];
-const ACCOUNTS: &[&str] = &[
+const ACCOUNT_SETTINGS: &[&str] = &[
     "redisUsername",
     "saslUsername",
     "username",
@@ -64,7 +64,7 @@ const ACCOUNTS: &[&str] = &[
     "clientEmail",
 ];
 /// The account settings of AWS. For other servers, `accessKey` may be a password.
-const AWS_ACCOUNTS: &[&str] = &["accessKey", "assumeRoleArn"];
+const AWS_ACCOUNT_SETTINGS: &[&str] = &["accessKey", "assumeRoleArn"];
 
 /// The digest of what a Component says about its server. Two Components with the same one name the
 /// same data.
@@ -102,14 +102,17 @@ impl ServerIdentity {
             default_port,
             ..ServerParts::default()
         };
-        for text in ADDRESSES.iter().filter_map(|name| non_empty_setting(name)) {
+        for text in ADDRESS_SETTINGS
+            .iter()
+            .filter_map(|name| non_empty_setting(name))
+        {
             parts.add_connection(&text);
         }
         if parts.addresses.is_empty() {
             return None;
         }
 
-        for name in DATABASES.iter().chain(&["port"]) {
+        for name in DATABASE_SETTINGS.iter().chain(&["port"]) {
             let value =
                 non_empty_setting(name).filter(|value| value != "0" && value != default_port);
             parts
@@ -118,9 +121,9 @@ impl ServerIdentity {
         }
 
         let accounts = if broker == BrokerKind::SnsSqs {
-            AWS_ACCOUNTS
+            AWS_ACCOUNT_SETTINGS
         } else {
-            ACCOUNTS
+            ACCOUNT_SETTINGS
         };
         parts
             .accounts
@@ -153,7 +156,11 @@ pub fn is_remote_broker(kind: &str, setting: impl Fn(&str) -> Option<String>) ->
 
     // These are in their cloud, unless `endpoint` names an emulator.
     let is_cloud = matches!(broker, BrokerKind::SnsSqs | BrokerKind::GooglePubSub);
-    let names: &[&str] = if is_cloud { &["endpoint"] } else { ADDRESSES };
+    let names: &[&str] = if is_cloud {
+        &["endpoint"]
+    } else {
+        ADDRESS_SETTINGS
+    };
     let mut parts = ServerParts::default();
     for text in names.iter().filter_map(|name| setting(name)) {
         parts.add_connection(text.trim());

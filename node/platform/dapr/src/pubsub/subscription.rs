@@ -260,17 +260,17 @@ pub fn effective_subscriptions(
     declarative: &[Arc<TopicSubscription>],
 ) -> Vec<Arc<TopicSubscription>> {
     let mut seen = BTreeSet::new();
-    let mut is_first = |subscription: &&Arc<TopicSubscription>| {
+    let mut claim_key = |subscription: &&Arc<TopicSubscription>| {
         seen.insert((
             subscription.pubsub.clone(),
             subscription.topic.clone(),
             subscription.group.clone(),
         ))
     };
-    let from_app: Vec<_> = programmatic.iter().rev().filter(&mut is_first).collect();
+    let from_app: Vec<_> = programmatic.iter().rev().filter(&mut claim_key).collect();
     declarative
         .iter()
-        .filter(is_first)
+        .filter(claim_key)
         .chain(from_app.into_iter().rev())
         .cloned()
         .collect()
@@ -348,10 +348,10 @@ impl SubscriptionSpec {
         if rules.len() > MAX_RULES {
             return Err(Error::TooManyRules);
         }
-        let all = rules
+        let rules_with_default = rules
             .into_iter()
             .chain(default_path.map(|path| (String::new(), path)));
-        let rules = all
+        let rules = rules_with_default
             .map(|(text, path)| RoutingRule::new(&text, path, budget))
             .collect::<Result<Vec<_>, _>>()?;
 

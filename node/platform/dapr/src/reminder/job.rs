@@ -23,7 +23,7 @@ use croner::Cron;
 use croner::parser::{CronParser, Year};
 
 use super::schedule::{last_on_grid, steps_up_to};
-use super::{ReminderPlan, data_member, policy_member};
+use super::{ReminderPlan, data_member, parse_failure_policy};
 
 /// The name prefix of the jobs of cron bindings. Apps cannot use such names.
 const CRON_JOB_PREFIX: &str = "dapr.internal.cron.";
@@ -45,10 +45,10 @@ pub fn parse_app_id(actor_type: &str) -> Option<&str> {
     actor_type.strip_prefix(JOB_TYPE_PREFIX)
 }
 
-/// Returns the name of the job that makes the ticks of a cron binding. `schedule` is a checksum of
+/// Returns the name of the job that makes the ticks of a cron binding. `schedule_checksum` is a checksum of
 /// the schedule's text. The end of the name says that missed ticks are left out.
-pub fn cron_binding_job_name(binding: &str, schedule: u32) -> String {
-    format!("{CRON_JOB_PREFIX}{binding}.{schedule:08x}.missed-none")
+pub fn cron_binding_job_name(binding: &str, schedule_checksum: u32) -> String {
+    format!("{CRON_JOB_PREFIX}{binding}.{schedule_checksum:08x}.missed-none")
 }
 
 /// Whether the job with this name belongs to a cron binding.
@@ -105,7 +105,7 @@ impl JobBody {
             due_time: fields.string("dueTime")?.or(fields.string("due_time")?),
             ttl: fields.string("ttl")?,
             overwrite: fields.bool("overwrite")?.unwrap_or(false),
-            policy: policy_member(&fields)?,
+            policy: parse_failure_policy(&fields)?,
         };
 
         let name = fields.string("name")?.filter(|name| !name.is_empty());
@@ -151,10 +151,10 @@ enum JobRepetition {
 /// When a job runs.
 #[derive(Debug, Clone)]
 pub struct JobSchedule {
-    first: Timestamp,
+    first_due: Timestamp,
     registered: Timestamp,
     repetition: JobRepetition,
-    total: Option<u64>,
+    max_runs: Option<u64>,
     expires_at: Option<Timestamp>,
 }
 
@@ -176,31 +176,31 @@ impl JobSchedule {
         }
 
         let repetition = JobRepetition::parse(schedule)?;
-        let instant =
+        let resolve_time =
             |text: &str, base: Timestamp, error: JobScheduleError| match parse_due_time(text) {
                 Ok(None) => Ok(None),
                 Ok(Some(when)) => when.resolve(base).map(Some).ok_or(error),
                 Err(_) => Err(error),
             };
-        let due = instant(due_time, registered, JobScheduleError::DueTime)?;
-        let expires_at = instant(ttl, due.unwrap_or(registered), JobScheduleError::Ttl)?;
+        let due = resolve_time(due_time, registered, JobScheduleError::DueTime)?;
+        let expires_at = resolve_time(ttl, due.unwrap_or(registered), JobScheduleError::Ttl)?;
 
-        let first = due
+        let first_due = due
             .or_else(|| repetition.after(registered))
             .ok_or(JobScheduleError::NothingScheduled)?;
-        if expires_at.is_some_and(|end| first > end) {
+        if expires_at.is_some_and(|end| first_due > end) {
             return Err(JobScheduleError::TtlBeforeDue);
         }
 
-        let total = match repetition {
+        let max_runs = match repetition {
             JobRepetition::Once => Some(1),
             JobRepetition::Every(_) | JobRepetition::Cron(..) => repeats,
         };
         Ok(Self {
-            first,
+            first_due,
             registered,
             repetition,
-            total,
+            max_runs,
             expires_at,
         })
     }
@@ -208,8 +208,8 @@ impl JobSchedule {
     /// The absolute times for the command that stores the job.
     pub fn plan(&self) -> ReminderPlan {
         ReminderPlan {
-            due: self.first,
-            repeats: self.total,
+            due: self.first_due,
+            repeats: self.max_runs,
             expires_at: self.expires_at,
         }
     }
@@ -217,7 +217,7 @@ impl JobSchedule {
     /// Returns the due time of the next run, if there is one. The current run has the number
     /// `occurrence` (from 1) and was due at `due`.
     pub fn next(&self, due: Timestamp, occurrence: u64) -> Option<Timestamp> {
-        if self.total.is_some_and(|total| occurrence >= total) {
+        if self.max_runs.is_some_and(|total| occurrence >= total) {
             return None;
         }
 

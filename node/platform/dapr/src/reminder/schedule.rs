@@ -113,7 +113,7 @@ enum ScheduleRepetition {
 
 /// Whether a firing that is due exactly at the expiry still happens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum FiringBoundary {
+enum ExpiryBoundary {
     Inclusive,
     Exclusive,
 }
@@ -124,7 +124,7 @@ pub struct Schedule {
     first: Timestamp,
     repetition: ScheduleRepetition,
     expires_at: Option<Timestamp>,
-    boundary: FiringBoundary,
+    boundary: ExpiryBoundary,
 }
 
 impl Schedule {
@@ -147,19 +147,19 @@ impl Schedule {
             duration::Error::Duration(_) | duration::Error::Time(_) => Error::ReminderDueTime,
         })?;
         let unsupported = || Error::ReminderPeriod(excerpt(period));
-        let repeated = parse_period(period).map_err(|_| unsupported())?;
+        let parsed_period = parse_period(period).map_err(|_| unsupported())?;
         let lifetime = parse_due_time(ttl).map_err(|_| Error::ReminderTtl)?;
 
-        if repeated.is_none() && due.is_none() {
+        if parsed_period.is_none() && due.is_none() {
             return Err(Error::NothingScheduled);
         }
-        if repeated.is_none() && lifetime.is_some() {
+        if parsed_period.is_none() && lifetime.is_some() {
             return Err(Error::TtlWithoutPeriod);
         }
 
         let due = resolve_time(due, registered, Error::ReminderDueTime)?;
         let expires_at = resolve_time(lifetime, due.unwrap_or(registered), Error::ReminderTtl)?;
-        let repetition = ScheduleRepetition::from_period(repeated, due, registered, |total| {
+        let repetition = ScheduleRepetition::from_period(parsed_period, due, registered, |total| {
             ScheduleRepetition::BackToBack { total }
         });
         let first = match (due, repetition) {
@@ -177,7 +177,7 @@ impl Schedule {
             first,
             repetition,
             expires_at,
-            boundary: FiringBoundary::Inclusive,
+            boundary: ExpiryBoundary::Inclusive,
         })
     }
 
@@ -195,7 +195,7 @@ impl Schedule {
         now: Timestamp,
     ) -> Result<Self, Error> {
         let due = parse_due_time(due_time).map_err(Error::TimerDueTime)?;
-        let repeated = parse_period(period).map_err(|error| match error {
+        let parsed_period = parse_period(period).map_err(|error| match error {
             duration::Error::ZeroRepetitions => Error::TimerZeroRepetitions,
             duration::Error::Duration(_)
             | duration::Error::Time(_)
@@ -222,14 +222,14 @@ impl Schedule {
             });
         }
 
-        let repetition = ScheduleRepetition::from_period(repeated, Some(first), now, |_| {
+        let repetition = ScheduleRepetition::from_period(parsed_period, Some(first), now, |_| {
             ScheduleRepetition::Once
         });
         Ok(Self {
             first,
             repetition,
             expires_at,
-            boundary: FiringBoundary::Exclusive,
+            boundary: ExpiryBoundary::Exclusive,
         })
     }
 
@@ -327,9 +327,9 @@ impl Schedule {
         };
 
         match (self.expires_at, self.boundary) {
-            (Some(end), FiringBoundary::Inclusive) if next > end => None,
-            (Some(end), FiringBoundary::Exclusive) if next >= end => None,
-            (Some(_) | None, FiringBoundary::Inclusive | FiringBoundary::Exclusive) => Some(next),
+            (Some(end), ExpiryBoundary::Inclusive) if next > end => None,
+            (Some(end), ExpiryBoundary::Exclusive) if next >= end => None,
+            (Some(_) | None, ExpiryBoundary::Inclusive | ExpiryBoundary::Exclusive) => Some(next),
         }
     }
 }

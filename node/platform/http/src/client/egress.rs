@@ -17,7 +17,7 @@ use callboard_base::sockets::is_local_address;
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
 
-const MARK: HeaderName = HeaderName::from_static("callboard-egress");
+const EGRESS_HEADER: HeaderName = HeaderName::from_static("callboard-egress");
 
 /// The addresses at which clouds give machines and containers their credentials.
 const METADATA_ADDRESSES: [IpAddr; 14] = [
@@ -51,12 +51,12 @@ pub fn set_own_apis(addresses: Vec<SocketAddr>) {
 
 /// Marks a request that leaves the node.
 pub fn mark(headers: &mut HeaderMap) {
-    headers.insert(MARK, HeaderValue::from_static("1"));
+    headers.insert(EGRESS_HEADER, HeaderValue::from_static("1"));
 }
 
 /// Whether a node has sent this request for its caller.
 pub fn is_marked(headers: &HeaderMap) -> bool {
-    headers.contains_key(MARK)
+    headers.contains_key(EGRESS_HEADER)
 }
 
 /// Checks all addresses of one host.
@@ -66,8 +66,11 @@ pub fn is_marked(headers: &HeaderMap) -> bool {
 /// [`io::ErrorKind::PermissionDenied`] if one of them may not be called.
 pub fn check(addresses: &[SocketAddr]) -> io::Result<()> {
     let own_apis = OWN_APIS.get().map_or(&[][..], Vec::as_slice);
-    let is_forbidden = |to: &SocketAddr| {
-        is_metadata(to.ip()) || own_apis.iter().any(|listener| leads_to(*to, *listener))
+    let is_forbidden = |address: &SocketAddr| {
+        is_cloud_metadata(address.ip())
+            || own_apis
+                .iter()
+                .any(|listener| leads_to(*address, *listener))
     };
 
     match addresses.iter().any(is_forbidden) {
@@ -91,7 +94,7 @@ fn leads_to(address: SocketAddr, listener: SocketAddr) -> bool {
 }
 
 /// Whether a cloud gives out credentials at this address.
-pub fn is_metadata(address: IpAddr) -> bool {
+pub fn is_cloud_metadata(address: IpAddr) -> bool {
     METADATA_ADDRESSES.contains(&canonical_ip(address))
 }
 

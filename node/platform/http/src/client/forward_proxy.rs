@@ -26,7 +26,7 @@ use super::egress;
 use super::net::{ByteMeter, ClientStream, DialError, ServerAddress};
 
 /// The largest head of a proxy's response in bytes.
-const MAX_HEAD: usize = 16 << 10;
+const MAX_HEAD_BYTES: usize = 16 << 10;
 /// How long the node itself tries to resolve the name of a server behind a proxy.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -44,7 +44,7 @@ pub struct ForwardProxy {
 pub struct ForwardProxies {
     http: Option<Arc<ForwardProxy>>,
     https: Option<Arc<ForwardProxy>>,
-    direct: Vec<NoProxyEntry>,
+    no_proxy: Vec<NoProxyEntry>,
 }
 
 /// Servers that are called without a proxy: an entry of `NO_PROXY`. With a port, only that port is
@@ -164,11 +164,12 @@ impl ForwardProxy {
     /// Opens a connection that the proxy passes on to `server`.
     async fn tunnel(&self, server: &ServerAddress) -> Result<TcpStream, DialError> {
         let mut tcp = self.connect(server).await?;
-        let to = server.authority();
-        match tokio::time::timeout(server.timeout, self.request_tunnel(&mut tcp, &to)).await {
+        let authority = server.authority();
+        match tokio::time::timeout(server.timeout, self.request_tunnel(&mut tcp, &authority)).await
+        {
             Ok(Ok(())) => Ok(tcp),
-            Ok(Err(error)) => Err(DialError::Io(to, error)),
-            Err(_) => Err(DialError::Timeout(to)),
+            Ok(Err(error)) => Err(DialError::Io(authority, error)),
+            Err(_) => Err(DialError::Timeout(authority)),
         }
     }
 
@@ -188,7 +189,7 @@ impl ForwardProxy {
         // client's first bytes.
         let mut response = Vec::new();
         while !response.windows(4).any(|end| end == b"\r\n\r\n") {
-            if response.len() > MAX_HEAD || tcp.read_buf(&mut response).await? == 0 {
+            if response.len() > MAX_HEAD_BYTES || tcp.read_buf(&mut response).await? == 0 {
                 return Err(io::Error::other("the proxy's answer is not complete"));
             }
         }
@@ -205,31 +206,31 @@ impl ForwardProxy {
 impl ForwardProxies {
     /// Reads the variables. The log names those that have no effect.
     pub fn read(env: impl Fn(&str) -> Option<String>) -> Self {
-        let text = |name: &str| {
+        let variable = |name: &str| {
             let non_empty_var = |name: &str| {
                 env(name)
-                    .map(|text| text.trim().to_owned())
-                    .filter(|text| !text.is_empty())
+                    .map(|variable| variable.trim().to_owned())
+                    .filter(|variable| !variable.is_empty())
             };
             non_empty_var(name).or_else(|| non_empty_var(&name.to_ascii_lowercase()))
         };
         let proxy = |name: &str| {
-            let proxy = ForwardProxy::parse(&text(name)?);
+            let proxy = ForwardProxy::parse(&variable(name)?);
             if proxy.is_none() {
                 tracing::warn!("{name} has no effect: it names no proxy as http://host:port");
             }
             proxy.map(Arc::new)
         };
 
-        let direct = text("NO_PROXY").unwrap_or_default();
-        let direct = direct
+        let no_proxy = variable("NO_PROXY").unwrap_or_default();
+        let no_proxy = no_proxy
             .split(',')
             .filter_map(|entry| NoProxyEntry::parse(entry.trim()))
             .collect();
         Self {
             http: proxy("HTTP_PROXY"),
             https: proxy("HTTPS_PROXY"),
-            direct,
+            no_proxy,
         }
     }
 
@@ -244,9 +245,9 @@ impl ForwardProxies {
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
         let is_direct = is_local
             || self
-                .direct
+                .no_proxy
                 .iter()
-                .any(|servers| servers.matches(&host, address.port));
+                .any(|entry| entry.matches(&host, address.port));
 
         let proxy = if address.tls.is_some() {
             &self.https
@@ -288,7 +289,7 @@ impl NoProxyEntry {
 
     fn matches(&self, host: &str, port: u16) -> bool {
         let ip = host.parse::<IpAddr>().ok();
-        let (is_host, entry_port) = match self {
+        let (host_matches, entry_port) = match self {
             Self::All => return true,
             Self::Network(network, entry_port) => {
                 (ip.is_some_and(|ip| network.contains(&ip)), entry_port)
@@ -304,7 +305,7 @@ impl NoProxyEntry {
             }
         };
 
-        is_host && entry_port.is_none_or(|entry_port| entry_port == port)
+        host_matches && entry_port.is_none_or(|entry_port| entry_port == port)
     }
 }
 

@@ -8,7 +8,7 @@
 //!
 //! The connection that was used last is reused first. Idle connections are closed before the server
 //! does it (after 5 s in the servers of the SDKs). A request is sent again only if no byte of it
-//! was written. At most [`PoolLimits::connections`] are in use at a time, and further callers wait
+//! was written. At most [`PoolLimits::max_connections`] are in use at a time, and further callers wait
 //! ([`Http1Pool::with_queue`]). A new connection is opened only if none is idle.
 //!
 //! An app that shuts down closes its port, and all connections on which it has not read a request.
@@ -38,11 +38,11 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+pub use self::connection::{ALWAYS_OPEN, SendError, WriteGate};
 use self::connection::{
     ConnectionDriver, ExchangeFailure, ExchangeStart, Http1Connection, KEEP_ALIVE_THRESHOLD,
     exchange,
 };
-pub use self::connection::{OPEN, SendError, WriteGate};
 use super::egress;
 use super::forward_proxy::ServerRoute;
 use super::net::{DialError, ServerAddress, describe};
@@ -58,13 +58,13 @@ pub const CONNECTION_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Copy)]
 pub struct PoolLimits {
     /// How many connections may be in use at a time.
-    pub connections: usize,
+    pub max_connections: usize,
     /// How many idle connections are kept.
-    pub idle: usize,
+    pub max_idle: usize,
     /// How long an idle connection is kept.
     pub idle_timeout: Duration,
     /// The largest head of a response in bytes.
-    pub head: usize,
+    pub max_head_bytes: usize,
 }
 
 /// The connections to one server. Its owner calls [`Http1Pool::sweep`] from time to time.
@@ -105,7 +105,7 @@ impl Http1Pool {
             route: route.into(),
             limits,
             idle: Mutex::new(Vec::new()),
-            permits: Arc::new(Semaphore::new(limits.connections)),
+            permits: Arc::new(Semaphore::new(limits.max_connections)),
             waiting: OpenCounter::new(max_waiting),
             max_wait,
             shared_limit: OnceLock::new(),
@@ -132,7 +132,7 @@ impl Http1Pool {
 
     /// Whether no request uses the pool.
     pub fn is_unused(&self) -> bool {
-        self.permits.available_permits() == self.limits.connections
+        self.permits.available_permits() == self.limits.max_connections
     }
 
     /// Whether it has no connections at all.
@@ -306,7 +306,7 @@ impl Http1Pool {
 
         let since = clock::monotonic();
         let mut idle = self.idle.lock();
-        if idle.len() < self.limits.idle {
+        if idle.len() < self.limits.max_idle {
             idle.push(IdleConnection { connection, since });
         }
     }
@@ -326,8 +326,8 @@ impl Http1Pool {
         let (stream, meter) = self.route.dial().await?;
         let (sender, future) = http1::Builder::new()
             .max_headers(MAX_HEADERS)
-            .max_header_size(self.limits.head)
-            .max_buf_size(READ_BUFFER.max(self.limits.head))
+            .max_header_size(self.limits.max_head_bytes)
+            .max_buf_size(READ_BUFFER.max(self.limits.max_head_bytes))
             .handshake(TokioIo::new(stream))
             .await
             .map_err(|error| SendError::NotSent(error.to_string()))?;

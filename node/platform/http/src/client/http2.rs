@@ -66,7 +66,7 @@ pub struct Http2Pool {
     address: ServerAddress,
     authority: uri::Authority,
     /// The largest header list of a response in bytes.
-    head: usize,
+    max_head_bytes: usize,
     /// How long a connection without calls is kept.
     idle_timeout: Duration,
     /// Whether the server is another node. Only nodes are pinged, because the servers of apps may
@@ -81,14 +81,14 @@ pub struct Http2Pool {
 
 struct Http2Connection {
     sender: http2::SendRequest<Body>,
-    calls: AtomicUsize,
+    total_weight: AtomicUsize,
     /// When the last call ended, or when the connection was opened.
     idle_since: Mutex<Instant>,
 }
 
 impl Http2Connection {
     fn is_stale(&self, idle_timeout: Duration) -> bool {
-        self.calls.load(Ordering::Acquire) == 0
+        self.total_weight.load(Ordering::Acquire) == 0
             && clock::monotonic().saturating_since(*self.idle_since.lock()) > idle_timeout
     }
 }
@@ -98,7 +98,7 @@ struct ConnectionUse(Arc<Http2Connection>, usize);
 
 impl ConnectionUse {
     fn new(connection: &Arc<Http2Connection>, weight: usize) -> Self {
-        connection.calls.fetch_add(weight, Ordering::Relaxed);
+        connection.total_weight.fetch_add(weight, Ordering::Relaxed);
         Self(connection.clone(), weight)
     }
 }
@@ -106,12 +106,12 @@ impl ConnectionUse {
 impl Drop for ConnectionUse {
     fn drop(&mut self) {
         *self.0.idle_since.lock() = clock::monotonic();
-        self.0.calls.fetch_sub(self.1, Ordering::Release);
+        self.0.total_weight.fetch_sub(self.1, Ordering::Release);
     }
 }
 
 impl Http2Pool {
-    /// Creates a pool without connecting. `head` is the largest header list of a response in bytes.
+    /// Creates a pool without connecting. `max_head_bytes` is the largest header list of a response in bytes.
     /// A connection without calls is closed after `idle_timeout`.
     ///
     /// # Errors
@@ -119,11 +119,11 @@ impl Http2Pool {
     /// The host of `address` is not valid in a URI.
     pub fn new(
         address: ServerAddress,
-        head: usize,
+        max_head_bytes: usize,
         idle_timeout: Duration,
         tasks: Tasks,
     ) -> Result<Arc<Self>, uri::InvalidUri> {
-        Self::open(address, head, (idle_timeout, false), tasks)
+        Self::open(address, max_head_bytes, (idle_timeout, false), tasks)
     }
 
     /// Creates a pool for another node of the cluster. Its connections stay open until pings show
@@ -134,15 +134,15 @@ impl Http2Pool {
     /// The same as for [`Http2Pool::new`].
     pub fn to_node(
         address: ServerAddress,
-        head: usize,
+        max_head_bytes: usize,
         tasks: Tasks,
     ) -> Result<Arc<Self>, uri::InvalidUri> {
-        Self::open(address, head, (Duration::MAX, true), tasks)
+        Self::open(address, max_head_bytes, (Duration::MAX, true), tasks)
     }
 
     fn open(
         address: ServerAddress,
-        head: usize,
+        max_head_bytes: usize,
         (idle_timeout, to_node): (Duration, bool),
         tasks: Tasks,
     ) -> Result<Arc<Self>, uri::InvalidUri> {
@@ -150,7 +150,7 @@ impl Http2Pool {
         Ok(Arc::new(Self {
             address,
             authority,
-            head,
+            max_head_bytes,
             idle_timeout,
             to_node,
             opener: OnceLock::new(),
@@ -194,7 +194,7 @@ impl Http2Pool {
         gate: WriteGate<'_>,
     ) -> Result<Response<Http2Response>, SendError> {
         let weight = self.call_weight(&request);
-        let (mut request, failure) = capture_body_error(self.with_absolute_uri(request));
+        let (mut request, body_error) = capture_body_error(self.with_absolute_uri(request));
         if !self.to_node
             && request
                 .headers()
@@ -227,7 +227,7 @@ impl Http2Pool {
                 Ok(response) => {
                     return Ok(response.map(|incoming| Http2Response {
                         incoming,
-                        _used: connection_use,
+                        _connection_use: connection_use,
                     }));
                 }
                 Err(mut failed) => match failed.take_message() {
@@ -237,7 +237,7 @@ impl Http2Pool {
                     }
                     None => {
                         let error = failed.into_error();
-                        let reason = failure.as_ref().and_then(|failure| failure.get());
+                        let reason = body_error.as_ref().and_then(|body_error| body_error.get());
                         return Err(reason.map_or_else(
                             || classify(&error),
                             |reason| SendError::Body(reason.clone()),
@@ -316,8 +316,8 @@ impl Http2Pool {
         let connections = self.prune_connections();
         let least_used = connections
             .iter()
-            .min_by_key(|connection| connection.calls.load(Ordering::Relaxed))?;
-        let full = least_used.calls.load(Ordering::Relaxed) + weight > CALLS_PER_CONNECTION;
+            .min_by_key(|connection| connection.total_weight.load(Ordering::Relaxed))?;
+        let full = least_used.total_weight.load(Ordering::Relaxed) + weight > CALLS_PER_CONNECTION;
         let max_connections = if self.to_node {
             MAX_CONNECTIONS_TO_NODE
         } else {
@@ -363,7 +363,7 @@ impl Http2Pool {
                 .timer(TokioTimer::new())
                 .initial_stream_window_size(STREAM_WINDOW)
                 .initial_connection_window_size(CONNECTION_WINDOW)
-                .max_header_list_size(u32::try_from(self.head).unwrap_or(u32::MAX));
+                .max_header_list_size(u32::try_from(self.max_head_bytes).unwrap_or(u32::MAX));
             if self.to_node {
                 builder
                     .keep_alive_interval(PING_INTERVAL)
@@ -398,7 +398,7 @@ impl Http2Pool {
             let idle_since = Mutex::new(clock::monotonic());
             Ok(Arc::new(Http2Connection {
                 sender,
-                calls: AtomicUsize::new(0),
+                total_weight: AtomicUsize::new(0),
                 idle_since,
             }))
         })
@@ -514,7 +514,7 @@ where
 /// The body of a response.
 pub struct Http2Response {
     incoming: Incoming,
-    _used: ConnectionUse,
+    _connection_use: ConnectionUse,
 }
 
 /// A body with its trailers that also holds another value until it ends.
@@ -609,7 +609,7 @@ impl Http2Response {
 
 #[cfg(test)]
 mod tests {
-    use super::super::http1::OPEN;
+    use super::super::http1::ALWAYS_OPEN;
     use super::*;
 
     #[tokio::test]
@@ -643,7 +643,7 @@ mod tests {
         let client = async {
             for is_whole in [true, false] {
                 let mut response = pool
-                    .send(Request::new(Body::empty()), OPEN)
+                    .send(Request::new(Body::empty()), ALWAYS_OPEN)
                     .await
                     .unwrap()
                     .into_body();

@@ -44,7 +44,7 @@ pub enum Error {
 pub fn unverified() -> Arc<ClientConfig> {
     static CONFIG: OnceLock<Arc<ClientConfig>> = OnceLock::new();
     CONFIG
-        .get_or_init(|| anonymous(Arc::new(ServerVerifier::AcceptAny)))
+        .get_or_init(|| config_without_client_auth(Arc::new(ServerVerifier::AcceptAny)))
         .clone()
 }
 
@@ -71,7 +71,9 @@ pub fn without_verification(config: &ClientConfig) -> Arc<ClientConfig> {
 /// certificates if it has none.
 pub fn public() -> Arc<ClientConfig> {
     static CONFIG: OnceLock<Arc<ClientConfig>> = OnceLock::new();
-    CONFIG.get_or_init(|| anonymous(machine_verifier())).clone()
+    CONFIG
+        .get_or_init(|| config_without_client_auth(system_verifier()))
+        .clone()
 }
 
 /// Returns a configuration like [`public`], for servers that speak HTTP/2.
@@ -99,9 +101,9 @@ pub fn endpoint(tls: &ClientTls) -> Result<Arc<ClientConfig>, Error> {
 /// The errors of [`endpoint`], or no suite is left.
 pub fn endpoint_without_suites(
     tls: &ClientTls,
-    excluded: &[u16],
+    excluded_suites: &[u16],
 ) -> Result<Arc<ClientConfig>, Error> {
-    if *tls == ClientTls::default() && excluded.is_empty() {
+    if *tls == ClientTls::default() && excluded_suites.is_empty() {
         return Ok(public());
     }
 
@@ -109,10 +111,10 @@ pub fn endpoint_without_suites(
         Some(pem) => Arc::new(ServerVerifier::Trusting(TrustedCertificates::new(
             parse_certificates(pem, "rootCA")?,
         )?)),
-        None => machine_verifier(),
+        None => system_verifier(),
     };
 
-    let builder = builder(verifier, excluded)?;
+    let builder = config_builder(verifier, excluded_suites)?;
     let config = match (&tls.certificate, &tls.private_key) {
         (Some(certificate), Some(key)) => {
             let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
@@ -171,7 +173,7 @@ fn parse_certificates(
     }
 }
 
-fn machine_verifier() -> Arc<ServerVerifier> {
+fn system_verifier() -> Arc<ServerVerifier> {
     static VERIFIER: OnceLock<Arc<ServerVerifier>> = OnceLock::new();
     VERIFIER
         .get_or_init(|| Arc::new(ServerVerifier::Trusting(TrustedCertificates::from_system())))
@@ -179,22 +181,22 @@ fn machine_verifier() -> Arc<ServerVerifier> {
 }
 
 /// Builds a configuration with all cipher suites, and without a client certificate.
-fn anonymous(verifier: Arc<ServerVerifier>) -> Arc<ClientConfig> {
+fn config_without_client_auth(verifier: Arc<ServerVerifier>) -> Arc<ClientConfig> {
     Arc::new(
-        builder(verifier, &[])
+        config_builder(verifier, &[])
             .expect("ring supports TLS 1.2 and 1.3")
             .with_no_client_auth(),
     )
 }
 
-fn builder(
+fn config_builder(
     verifier: Arc<ServerVerifier>,
-    excluded: &[u16],
+    excluded_suites: &[u16],
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, RustlsError> {
     let mut provider = ring::default_provider();
     provider
         .cipher_suites
-        .retain(|suite| !excluded.contains(&suite.suite().into()));
+        .retain(|suite| !excluded_suites.contains(&suite.suite().into()));
 
     let builder = ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()?;

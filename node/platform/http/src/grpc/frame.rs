@@ -106,7 +106,7 @@ pub fn encode(message: &impl Message) -> Bytes {
 /// [`Error::OverBudget`] or [`Error::Malformed`].
 pub fn decode<M: Name + Default>(message: Bytes) -> Result<(M, Option<HeldMemory>), Error> {
     let memory = if message.len() > INLINE_BYTES {
-        Some(hold_fields(&M::full_name(), &message)?)
+        Some(reserve_field_memory(&M::full_name(), &message)?)
     } else {
         None
     };
@@ -119,7 +119,7 @@ pub fn decode<M: Name + Default>(message: Bytes) -> Result<(M, Option<HeldMemory
 /// # Errors
 ///
 /// As [`decode`]. [`Error::OverBudget`] also if the message gets no thread.
-pub async fn decode_in<M: Name + Default + 'static>(
+pub async fn decode_in_pool<M: Name + Default + 'static>(
     pool: &ComputePool,
     user: &str,
     message: Bytes,
@@ -137,7 +137,7 @@ pub async fn decode_in<M: Name + Default + 'static>(
 /// # Errors
 ///
 /// The message has too many fields, or the node has no memory for them.
-pub fn hold_fields(name: &str, message: &[u8]) -> Result<HeldMemory, OverBudget> {
+pub fn reserve_field_memory(name: &str, message: &[u8]) -> Result<HeldMemory, OverBudget> {
     let fields = count_fields(name, message, MAX_FIELDS + 1);
     OverBudget::check_limit(fields, MAX_FIELDS, "protobuf fields")?;
     HeldMemory::for_tree(fields * FIELD_BYTES)
@@ -205,7 +205,7 @@ impl GrpcMessages {
                     // long as the stream lasts.
                     self.buffer = BytesMut::from(&self.buffer[..]);
                 }
-                return Ok(Some(decode_in(pool, user, message).await?.0));
+                return Ok(Some(decode_in_pool(pool, user, message).await?.0));
             }
 
             match self.body.next_chunk().await? {

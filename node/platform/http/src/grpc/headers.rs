@@ -9,7 +9,7 @@ use base64::Engine;
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue, MaxSizeReached};
 
-use super::status::BINARY;
+use super::status::METADATA_BASE64;
 use crate::trace_context;
 use crate::trace_context::TRACEPARENT;
 
@@ -54,7 +54,7 @@ pub fn into_metadata(headers: HeaderMap) -> HeaderMap {
         previous_name = name;
     }
 
-    write_trace(&mut metadata);
+    add_binary_trace(&mut metadata);
     metadata
 }
 
@@ -107,14 +107,14 @@ fn is_permanent_header(name: &str) -> bool {
 /// # Errors
 ///
 /// The header map is full.
-pub fn read_trace(headers: &mut HeaderMap) -> Result<(), MaxSizeReached> {
+pub fn add_traceparent_from_binary(headers: &mut HeaderMap) -> Result<(), MaxSizeReached> {
     if headers.contains_key(TRACEPARENT) {
         return Ok(());
     }
 
     let binary_trace = headers
         .get(TRACE_BIN)
-        .and_then(|binary| BINARY.decode(binary.as_bytes()).ok());
+        .and_then(|binary| METADATA_BASE64.decode(binary.as_bytes()).ok());
     if let Some(parent) = binary_trace.and_then(|binary| trace_context::from_binary(&binary)) {
         headers.try_insert(TRACEPARENT, parent)?;
     }
@@ -122,14 +122,14 @@ pub fn read_trace(headers: &mut HeaderMap) -> Result<(), MaxSizeReached> {
 }
 
 /// Adds the binary form of `traceparent`.
-pub fn write_trace(headers: &mut HeaderMap) {
+pub fn add_binary_trace(headers: &mut HeaderMap) {
     if let Some(binary) = headers.get(TRACEPARENT).and_then(trace_bin) {
         headers.insert(TRACE_BIN, binary);
     }
 }
 
 fn trace_bin(parent: &HeaderValue) -> Option<HeaderValue> {
-    HeaderValue::try_from(BINARY.encode(trace_context::to_binary(parent)?)).ok()
+    HeaderValue::try_from(METADATA_BASE64.encode(trace_context::to_binary(parent)?)).ok()
 }
 
 #[cfg(test)]
@@ -206,11 +206,11 @@ mod tests {
             "AAAK92UZFs1D3YRI6yEcgDGcAbeta3FpIDMxAgE"
         );
         metadata.remove(TRACEPARENT);
-        read_trace(&mut metadata).unwrap();
+        add_traceparent_from_binary(&mut metadata).unwrap();
         assert_eq!(metadata[TRACEPARENT], PARENT);
         let mut wrong = HeaderMap::new();
         wrong.insert(TRACE_BIN, HeaderValue::from_static("AAAK"));
-        read_trace(&mut wrong).unwrap();
+        add_traceparent_from_binary(&mut wrong).unwrap();
         assert!(!wrong.contains_key(TRACEPARENT));
     }
 

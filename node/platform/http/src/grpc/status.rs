@@ -17,7 +17,7 @@ use crate::body::Body;
 use crate::observed::ReadFrame;
 
 /// The `content-type` of gRPC requests and responses.
-pub const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+pub const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
@@ -26,7 +26,7 @@ const DETAILS: HeaderName = HeaderName::from_static("grpc-status-details-bin");
 /// The characters to escape: those that are not allowed in a header, and `%` itself.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 /// The encoding of binary metadata. Written without padding, read with or without it.
-pub const BINARY: GeneralPurpose = GeneralPurpose::new(
+pub const METADATA_BASE64: GeneralPurpose = GeneralPurpose::new(
     &ALPHABET,
     GeneralPurposeConfig::new()
         .with_encode_padding(false)
@@ -102,7 +102,7 @@ impl GrpcStatus {
         }
 
         if !self.details.is_empty()
-            && let Ok(details) = HeaderValue::try_from(BINARY.encode(&self.details))
+            && let Ok(details) = HeaderValue::try_from(METADATA_BASE64.encode(&self.details))
         {
             headers.insert(DETAILS, details);
         }
@@ -119,7 +119,7 @@ impl GrpcStatus {
         });
         let details = headers
             .remove(DETAILS)
-            .and_then(|details| BINARY.decode(details.as_bytes()).ok());
+            .and_then(|details| METADATA_BASE64.decode(details.as_bytes()).ok());
 
         Some(Self {
             code,
@@ -138,7 +138,9 @@ impl GrpcStatus {
     /// Builds a response that consists only of this status.
     pub fn into_response(self) -> Response<Body> {
         let mut response = Response::new(Body::empty());
-        response.headers_mut().insert(CONTENT_TYPE, GRPC);
+        response
+            .headers_mut()
+            .insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
         self.write(response.headers_mut());
         response
     }
@@ -165,12 +167,12 @@ impl GrpcStatus {
             message: self.message.clone(),
             details,
         };
-        BINARY.encode(status.encode_to_vec())
+        METADATA_BASE64.encode(status.encode_to_vec())
     }
 
     /// Reads what [`GrpcStatus::encode`] wrote. `None` for any other text.
     pub fn decode(text: &[u8]) -> Option<Self> {
-        let status = rpc::Status::decode(Bytes::from(BINARY.decode(text).ok()?)).ok()?;
+        let status = rpc::Status::decode(Bytes::from(METADATA_BASE64.decode(text).ok()?)).ok()?;
         let code = Code::from_i32(status.code);
         let details = if status.details.is_empty() {
             Bytes::new()

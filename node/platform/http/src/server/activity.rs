@@ -22,7 +22,7 @@ pub struct ConnectionActivity {
     unread_since: AtomicU64,
     /// Whether the client would mistake a normal close for the end of a response that is still
     /// incomplete.
-    is_inside_response: AtomicBool,
+    needs_reset: AtomicBool,
     /// When the connection was accepted.
     pub opened: Instant,
     eviction: ConnectionEviction,
@@ -75,7 +75,7 @@ impl ConnectionActivity {
             head_since: AtomicU64::new(now.0.max(1)),
             idle_since: AtomicU64::new(now.0),
             unread_since: AtomicU64::new(0),
-            is_inside_response: AtomicBool::new(false),
+            needs_reset: AtomicBool::new(false),
             opened: now,
             eviction: ConnectionEviction::default(),
         })
@@ -135,8 +135,8 @@ impl ConnectionActivity {
         .await;
     }
 
-    pub fn is_inside_response(&self) -> bool {
-        self.is_inside_response.load(Ordering::Relaxed)
+    pub fn needs_reset(&self) -> bool {
+        self.needs_reset.load(Ordering::Relaxed)
     }
 
     /// Records that bytes have arrived.
@@ -220,10 +220,8 @@ impl RequestInFlight {
 
     /// Records whether a response that is delimited by the end of the connection is still
     /// incomplete.
-    pub fn set_inside_response(&self, is_inside: bool) {
-        self.0
-            .is_inside_response
-            .store(is_inside, Ordering::Relaxed);
+    pub fn set_needs_reset(&self, needs_reset: bool) {
+        self.0.needs_reset.store(needs_reset, Ordering::Relaxed);
     }
 }
 

@@ -30,7 +30,7 @@ use super::stream::ServerStream;
 use super::table::ConnectionSlot;
 use super::target_escaper::TargetEscaper;
 use super::unread::{RequestTasks, WaitingResponse};
-use super::{HeaderGuard, OpenCount, OpenCounter, ServedResponse, ServerProtocols, upgrade};
+use super::{HeaderGuard, OpenCounter, OpenGuard, ServedResponse, ServerProtocols, upgrade};
 use crate::client::egress;
 use crate::error::text;
 use crate::limits::MAX_HEADERS;
@@ -65,7 +65,7 @@ pub(super) async fn run(
     stream: Box<dyn ServerStream>,
     handler: ErasedHandler,
     slot: ConnectionSlot,
-    _count_guard: OpenCount,
+    _count_guard: OpenGuard,
 ) {
     let activity = slot.activity.clone();
     let mut stream = WatchedStream::new(stream, activity.clone(), Some(slot));
@@ -264,7 +264,7 @@ pub(super) async fn serve_http2(
                 };
 
                 Ok::<_, h2::Error>(track_response(response, in_flight).map(|body| ServedBody {
-                    _stream: Some(slot),
+                    _stream_slot: Some(slot),
                     ..body
                 }))
             }
@@ -409,7 +409,7 @@ fn track_response(
         response,
         waiting: WaitingResponse::current(),
         in_flight,
-        _stream: None,
+        _stream_slot: None,
         ends_with_connection: false,
     })
 }
@@ -420,7 +420,7 @@ pub(super) struct ServedBody {
     waiting: Option<Arc<WaitingResponse>>,
     in_flight: RequestInFlight,
     /// The request's slot in the limit on HTTP/2 streams.
-    _stream: Option<OpenCount>,
+    _stream_slot: Option<OpenGuard>,
     /// Whether the end of the connection delimits the response, as in HTTP/1.0, which has no
     /// chunks. Only a reset shows the client that such a response is truncated.
     ends_with_connection: bool,
@@ -436,7 +436,7 @@ impl http_body::Body for ServedBody {
     ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
         let frame = Pin::new(&mut self.response.body).poll_frame(cx);
         if let Some(waiting) = &self.waiting {
-            waiting.on_part(frame.is_ready());
+            waiting.on_body_polled(frame.is_ready());
         }
 
         if self.ends_with_connection {
@@ -445,7 +445,7 @@ impl http_body::Body for ServedBody {
                 Poll::Ready(Some(Ok(_))) => self.response.body.is_end_stream(),
                 Poll::Ready(Some(Err(_))) | Poll::Pending => false,
             };
-            self.in_flight.set_inside_response(!is_complete);
+            self.in_flight.set_needs_reset(!is_complete);
         }
         frame
     }
@@ -474,7 +474,7 @@ pub(super) struct WatchedStream {
 
 impl Drop for WatchedStream {
     fn drop(&mut self) {
-        if self.activity.is_inside_response() {
+        if self.activity.needs_reset() {
             self.inner.reset_on_drop();
         }
     }

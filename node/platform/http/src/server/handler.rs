@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 
 use super::stream::ConnectionTransport;
 use crate::body::Body;
-use crate::open_count::OpenCount;
+use crate::open_count::OpenGuard;
 
 /// The future of a [`RequestHandler`].
 ///
@@ -27,7 +27,7 @@ pub trait RequestHandler: Clone + Send + Sync + 'static {
     fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_>;
 
     /// Returns the handler for a new connection from this client.
-    fn connected(&self, _client: SocketAddr) -> Self {
+    fn for_client(&self, _client: SocketAddr) -> Self {
         self.clone()
     }
 
@@ -61,8 +61,8 @@ impl ErasedHandler {
         self.inner.dyn_handle(request)
     }
 
-    pub(super) fn connected(&self, client: SocketAddr) -> Self {
-        self.inner.dyn_connected(client)
+    pub(super) fn for_client(&self, client: SocketAddr) -> Self {
+        self.inner.dyn_for_client(client)
     }
 
     pub(super) fn with_transport(self, transport: ConnectionTransport) -> Self {
@@ -73,7 +73,7 @@ impl ErasedHandler {
 /// The dyn-compatible form of [`RequestHandler`].
 trait DynHandler: Send + Sync {
     fn dyn_handle(&self, request: Request<Incoming>) -> ResponseFuture<'_>;
-    fn dyn_connected(&self, client: SocketAddr) -> ErasedHandler;
+    fn dyn_for_client(&self, client: SocketAddr) -> ErasedHandler;
     fn dyn_with_transport(&self, transport: ConnectionTransport) -> ErasedHandler;
 }
 
@@ -82,8 +82,8 @@ impl<H: RequestHandler> DynHandler for H {
         self.handle(request)
     }
 
-    fn dyn_connected(&self, client: SocketAddr) -> ErasedHandler {
-        ErasedHandler::new(self.connected(client))
+    fn dyn_for_client(&self, client: SocketAddr) -> ErasedHandler {
+        ErasedHandler::new(self.for_client(client))
     }
 
     fn dyn_with_transport(&self, transport: ConnectionTransport) -> ErasedHandler {
@@ -98,7 +98,7 @@ pub struct ServedResponse {
     pub body: Body,
     /// The request's slot in a limit of the handler. It is free again when the body has been sent
     /// or dropped.
-    pub slot: Option<OpenCount>,
+    pub slot: Option<OpenGuard>,
 }
 
 impl From<Body> for ServedResponse {

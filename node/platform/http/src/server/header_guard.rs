@@ -135,10 +135,10 @@ struct FrameScanner {
 impl FrameScanner {
     fn scan(&mut self, mut input: &[u8]) -> io::Result<()> {
         loop {
-            take(&mut input, &mut self.skip_before);
+            take_up_to(&mut input, &mut self.skip_before);
             self.block
-                .scan(take(&mut input, &mut self.fragment_remaining))?;
-            take(&mut input, &mut self.skip_after);
+                .scan(take_up_to(&mut input, &mut self.fragment_remaining))?;
+            take_up_to(&mut input, &mut self.skip_after);
             if self.skip_before + self.fragment_remaining + self.skip_after == 0
                 && std::mem::take(&mut self.ends_block)
             {
@@ -146,7 +146,7 @@ impl FrameScanner {
             }
 
             let mut missing = FRAME_HEAD.saturating_sub(self.head_length).max(1);
-            let part = take(&mut input, &mut missing);
+            let part = take_up_to(&mut input, &mut missing);
             if part.is_empty() {
                 return Ok(());
             }
@@ -226,7 +226,7 @@ impl BlockScanner {
     fn scan(&mut self, mut input: &[u8]) -> io::Result<()> {
         self.bytes += input.len();
         while self.fields <= MAX_FIELDS {
-            take(&mut input, &mut self.string_remaining);
+            take_up_to(&mut input, &mut self.string_remaining);
             let Some(byte) = input.split_off_first() else {
                 return Ok(());
             };
@@ -267,7 +267,7 @@ impl BlockScanner {
     }
 
     fn begin_field(&mut self, byte: u8) -> HpackByte {
-        let (index_bits, is_literal) = match byte {
+        let (index_mask, is_literal) = match byte {
             0x80.. => (0x7f, false),
             0x40..0x80 => (0x3f, true),
             // A change of the table's size counts as a field.
@@ -275,7 +275,7 @@ impl BlockScanner {
             ..0x20 => (0x0f, true),
         };
 
-        let index = byte & index_bits;
+        let index = byte & index_mask;
         self.fields += 1;
         // With the index 0, the name is a string, too.
         self.pending_strings = if is_literal {
@@ -284,7 +284,7 @@ impl BlockScanner {
             0
         };
 
-        if index == index_bits {
+        if index == index_mask {
             HpackByte::RestOfIndex
         } else {
             HpackByte::First
@@ -293,7 +293,7 @@ impl BlockScanner {
 }
 
 /// Removes up to `remaining` bytes from the input, and subtracts their number from `remaining`.
-fn take<'a>(input: &mut &'a [u8], remaining: &mut usize) -> &'a [u8] {
+fn take_up_to<'a>(input: &mut &'a [u8], remaining: &mut usize) -> &'a [u8] {
     let (taken, rest) = input.split_at(input.len().min(*remaining));
     *remaining -= taken.len();
     *input = rest;

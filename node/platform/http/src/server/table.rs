@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::descriptors::MAX_CONNECTIONS;
-use callboard_base::shares::{SHARE, client_network};
+use callboard_base::shares::{USER_SHARE_FACTOR, client_network};
 use callboard_util::Instant;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -367,7 +367,7 @@ fn plan_eviction(
         return EvictionPlan::Close(std::iter::once(first.id).chain(batch).collect());
     }
 
-    let may_keep = newcomer.map_or(0, |newcomer| SHARE * (count(newcomer) + 1));
+    let may_keep = newcomer.map_or(0, |newcomer| USER_SHARE_FACTOR * (count(newcomer) + 1));
     // The newest connection of the largest client: it has done the least work.
     let largest = busy
         .into_iter()

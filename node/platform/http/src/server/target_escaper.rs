@@ -18,7 +18,7 @@ const MAX_LINE: usize = 64 << 10;
 /// Rewrites the request targets in the bytes that the client of one connection sends.
 #[derive(Default)]
 pub(super) struct TargetEscaper {
-    next: ExpectedInput,
+    expected: ExpectedInput,
     /// The beginning of a line whose end has not arrived. If it is a request line, hyper has not
     /// seen it yet.
     partial: Vec<u8>,
@@ -77,7 +77,7 @@ impl TargetEscaper {
             Body, BodyEnd, Chunk, ChunkEnd, ChunkSize, Header, RequestLine, Unknown,
         };
 
-        let (length, next) = match self.next {
+        let (length, next) = match self.expected {
             Unknown => (input.len(), Unknown),
             Body(remaining) if remaining > input.len() => {
                 (input.len(), Body(remaining - input.len()))
@@ -96,13 +96,13 @@ impl TargetEscaper {
             }
         };
 
-        self.next = next;
+        self.expected = next;
         (length, None)
     }
 
     /// Takes a line or a piece of one, and returns its replacement.
     fn take_line(&mut self, piece: &[u8]) -> Option<Vec<u8>> {
-        let is_request_line = self.next == ExpectedInput::RequestLine;
+        let is_request_line = self.expected == ExpectedInput::RequestLine;
         // hyper must see a different protocol at once, to refuse it.
         let is_text = || {
             piece
@@ -125,8 +125,8 @@ impl TargetEscaper {
 
         let next = line
             .strip_suffix(b"\r\n")
-            .and_then(|line| self.next.after_line(line));
-        self.next = next.unwrap_or(ExpectedInput::Unknown);
+            .and_then(|line| self.expected.after_line(line));
+        self.expected = next.unwrap_or(ExpectedInput::Unknown);
 
         let is_replaced =
             is_request_line && (was_split || line.iter().copied().any(may_need_escape));

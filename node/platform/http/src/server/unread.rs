@@ -31,8 +31,8 @@ impl WaitingResponse {
 
     /// Records whether the connection has received the next part. It polls for one only after it
     /// has sent the previous part.
-    pub fn on_part(&self, has_part: bool) {
-        *self.0.lock() = has_part.then(clock::runtime);
+    pub fn on_body_polled(&self, has_frame: bool) {
+        *self.0.lock() = has_frame.then(clock::runtime);
     }
 
     /// Resolves when a part has waited for `limit`.

@@ -8,26 +8,26 @@ use super::error::Error;
 use crate::checksum;
 
 /// The file with the cluster's name.
-pub(super) const CLUSTER: &str = "cluster";
+pub(super) const CLUSTER_FILE: &str = "cluster";
 
 /// Checks that the directory belongs to `cluster`, and records that if it has no cluster yet.
 pub(super) fn ensure_cluster(path: &Path, cluster: &str) -> Result<(), Error> {
     if verify_cluster(path, cluster)?.is_some() {
         return Ok(());
     }
-    let file = path.join(CLUSTER);
+    let file = path.join(CLUSTER_FILE);
     write_cluster(&file, cluster)
         .map_err(|error| Error::unusable(path, format!("write {}", file.display()), error))
 }
 
 /// Checks that the directory belongs to `cluster`. `None` if it has no cluster yet.
 pub(super) fn verify_cluster(path: &Path, cluster: &str) -> Result<Option<String>, Error> {
-    let file = path.join(CLUSTER);
+    let file = path.join(CLUSTER_FILE);
     let read = match fs::read_to_string(&file) {
         // A crash between creating and writing the file leaves it empty. Then the directory has no
         // data yet.
         Ok(text) if text.trim().is_empty() => return Ok(None),
-        read => read.and_then(|text| checksum::open(text.trim()).map(str::to_owned)),
+        read => read.and_then(|text| checksum::unseal(text.trim()).map(str::to_owned)),
     };
 
     match read {

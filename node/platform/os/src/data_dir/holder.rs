@@ -4,7 +4,7 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
-use crate::dir_lock::LOCK;
+use crate::dir_lock::LOCK_FILE;
 use crate::port_holder;
 
 /// Last word in the lock file while its process drains.
@@ -21,7 +21,7 @@ pub struct DataDirHolder {
 
 /// The process that has locked the directory. `None` if it is not locked.
 pub fn find_holder(path: &Path) -> Option<DataDirHolder> {
-    let mut lock = File::open(path.join(LOCK)).ok()?;
+    let mut lock = File::open(path.join(LOCK_FILE)).ok()?;
     let Err(TryLockError::WouldBlock) = lock.try_lock_shared() else {
         return None;
     };
@@ -35,7 +35,7 @@ pub fn find_holder(path: &Path) -> Option<DataDirHolder> {
 /// Whether the process that has locked the directory last still runs. Unlike [`find_holder`], this
 /// never locks it, so that it cannot lock out a node that starts at this moment.
 pub fn is_in_use(path: &Path) -> bool {
-    let holder_pid = File::open(path.join(LOCK))
+    let holder_pid = File::open(path.join(LOCK_FILE))
         .ok()
         .and_then(|mut lock| parse_pid(&read_holder(&mut lock)));
     holder_pid.is_some_and(|pid| port_holder::start_ticks(pid).is_some())
@@ -53,7 +53,7 @@ fn parse_pid(holder: &str) -> Option<u32> {
 /// Records in the lock file that this process will soon release the directory, so that the next
 /// process waits for it. Errors are ignored.
 pub fn mark_draining(path: &Path) {
-    let lock = OpenOptions::new().append(true).open(path.join(LOCK));
+    let lock = OpenOptions::new().append(true).open(path.join(LOCK_FILE));
     let _ = lock.and_then(|mut lock| writeln!(lock, "{DRAINING}"));
 }
 

@@ -138,7 +138,7 @@ fn the_error_for_an_unusable_folder_is_one_line_with_path_attempt_and_reason() {
     let dir = tempfile::tempdir().unwrap();
     let (file, locked) = (dir.path().join("file"), dir.path().join("locked"));
     fs::write(&file, "").unwrap();
-    fs::create_dir_all(locked.join(LOCK)).unwrap();
+    fs::create_dir_all(locked.join(LOCK_FILE)).unwrap();
     for (path, tried) in [
         (
             file.clone(),
@@ -222,7 +222,7 @@ fn an_advertised_node_uses_the_shared_store_alone_if_it_is_free() {
     assert!(is_shared_store(held.path()) && held.shared().is_none());
     assert!(
         matches!(
-            try_hold(&directory.join(SHARED), "default"),
+            try_hold(&directory.join(SHARED_DIR), "default"),
             Err(Error::InUse { .. })
         ),
         "no other node can lock it"
@@ -230,7 +230,10 @@ fn an_advertised_node_uses_the_shared_store_alone_if_it_is_free() {
     let second = hold(&advertised(), "default").unwrap();
     assert_eq!(
         (path(&second), second.shared()),
-        (PathBuf::from("@apps/shop"), Some(&*directory.join(SHARED)))
+        (
+            PathBuf::from("@apps/shop"),
+            Some(&*directory.join(SHARED_DIR))
+        )
     );
 }
 
@@ -247,7 +250,7 @@ fn a_standalone_node_uses_the_shared_store_only_if_it_exists() {
         path(&hold(&standalone(), "default").unwrap()),
         Path::new("shop")
     );
-    let data = directory.join(SHARED).join(DATA);
+    let data = directory.join(SHARED_DIR).join(DATA);
     fs::create_dir_all(&data).unwrap();
     fs::write(data.join(BOOTSTRAPPED), "1").unwrap();
     let held = hold(&standalone(), "default").unwrap();
@@ -287,7 +290,7 @@ fn nodes_with_a_shared_store_have_separate_folders_for_their_apps() {
     );
     assert!(
         both.iter()
-            .all(|held| held.shared() == Some(&*dir.path().join(SHARED)))
+            .all(|held| held.shared() == Some(&*dir.path().join(SHARED_DIR)))
     );
 }
 
@@ -328,7 +331,7 @@ fn each_way_to_an_outdated_store_is_refused_before_any_lock() {
         ),
         (
             "@shared/data",
-            DataDirChoice::Explicit(directory().join(SHARED)),
+            DataDirChoice::Explicit(directory().join(SHARED_DIR)),
         ),
         (
             "@shared/data",
@@ -372,7 +375,7 @@ fn each_way_to_an_outdated_store_is_refused_before_any_lock() {
             matches!(hold(&choice, "default"), Err(Error::Outdated { .. })),
             "{choice:?}"
         );
-        assert!(holds_data(&data, held_groups).is_err());
+        assert!(has_partition_replicas(&data, held_groups).is_err());
         assert_eq!(entries(), before, "{choice:?}");
         fs::remove_dir_all(directory()).unwrap();
     }

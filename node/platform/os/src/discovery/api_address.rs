@@ -4,7 +4,7 @@
 use anyhow::{Context, bail};
 
 /// The prefix of an address that is a Unix socket.
-pub const UNIX_SOCKET: &str = "unix:";
+pub const UNIX_SOCKET_PREFIX: &str = "unix:";
 
 /// Turns `http://host:port`, `host:port` or a bare port into `host:port`. `unix:/path` is returned
 /// as it is.
@@ -13,7 +13,7 @@ pub const UNIX_SOCKET: &str = "unix:";
 ///
 /// The text has none of these forms. The error tells the user what to write.
 pub fn api_authority(text: &str) -> anyhow::Result<String> {
-    if text.starts_with(UNIX_SOCKET) {
+    if text.starts_with(UNIX_SOCKET_PREFIX) {
         return Ok(text.to_owned());
     }
 

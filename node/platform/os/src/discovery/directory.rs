@@ -19,7 +19,7 @@ use rustix::fs::Access;
 use super::{Error, LocalEntry};
 
 /// The name of the user's directory in a runtime directory.
-pub(super) const IN_RUNTIME_DIR: &str = "callboard";
+pub(super) const RUNTIME_SUBDIR: &str = "callboard";
 /// The directory of nodes that are clusters of their own.
 const STANDALONE: &str = "@standalone";
 pub(super) const ENTRY_EXTENSION: &str = "node";
@@ -38,7 +38,7 @@ const MAX_NAME: usize = 64;
 pub fn user_directory() -> PathBuf {
     let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
     match runtime.filter(|directory| directory.is_absolute() && directory.is_dir()) {
-        Some(directory) => directory.join(IN_RUNTIME_DIR),
+        Some(directory) => directory.join(RUNTIME_SUBDIR),
         None => temp_dir().join(format!("callboard-{}", current_uid())),
     }
 }
@@ -120,16 +120,16 @@ impl UserDirectory {
             .join(format!("{}.{}-{nonce:016x}", entry.node, entry.pid));
         let path = stem.with_added_extension(ENTRY_EXTENSION);
 
-        let held = self.write_entry(&path, entry)?;
-        let in_use = File::open(&self.path)
+        let locked_file = self.write_entry(&path, entry)?;
+        let directory_lock = File::open(&self.path)
             .ok()
             .filter(|directory| directory.try_lock_shared().is_ok());
         Ok(LocalRegistration {
             directory: self.clone(),
             path,
-            held,
+            locked_file,
             entry: entry.clone(),
-            _in_use: in_use,
+            _directory_lock: directory_lock,
         })
     }
 
@@ -262,10 +262,10 @@ pub struct LocalRegistration {
     /// The path of the file, which is unique to this process.
     path: PathBuf,
     /// Unlocked when dropped.
-    held: File,
+    locked_file: File,
     entry: LocalEntry,
     /// A lock on the directory, which protects it from services that delete old temporary files.
-    _in_use: Option<File>,
+    _directory_lock: Option<File>,
 }
 
 impl LocalRegistration {
@@ -275,7 +275,7 @@ impl LocalRegistration {
     ///
     /// If the directory cannot be written. The earlier entry stays.
     pub fn update(&mut self, entry: &LocalEntry) -> Result<(), Error> {
-        self.held = self.directory.write_entry(&self.path, entry)?;
+        self.locked_file = self.directory.write_entry(&self.path, entry)?;
         self.entry = entry.clone();
         Ok(())
     }
@@ -288,7 +288,7 @@ impl LocalRegistration {
     /// If the directory cannot be written.
     pub fn restore(&mut self) -> Result<(), Error> {
         if !self.path.exists() {
-            self.held = self.directory.write_entry(&self.path, &self.entry)?;
+            self.locked_file = self.directory.write_entry(&self.path, &self.entry)?;
         }
         Ok(())
     }

@@ -23,12 +23,12 @@ pub struct LocalEntry {
     pub started: Timestamp,
     /// The `host:port` addresses at which other nodes reach it, best first. Empty until it can
     /// serve them.
-    pub peer: Vec<String>,
+    pub peer_addresses: Vec<String>,
     /// The id of its cluster, or `None` before the node has joined or formed one.
     pub cluster: Option<ClusterId>,
     /// The file with the token by which this user's other nodes join a cluster with encrypted
     /// links.
-    pub token: Option<PathBuf>,
+    pub join_token_file: Option<PathBuf>,
     /// Whether the data of its cluster is in the store that this user's nodes on this machine
     /// share.
     pub uses_shared_store: bool,
@@ -36,7 +36,7 @@ pub struct LocalEntry {
     /// keeps none.
     pub ephemeral: bool,
     /// The node's data directory.
-    pub data: PathBuf,
+    pub data_dir: PathBuf,
     /// The machine or container of the node. Its loopback addresses can only be reached from there.
     pub location: String,
     /// The details that commands need, or `None` if the node has no APIs for callers.
@@ -85,12 +85,12 @@ impl LocalEntry {
             name: self.name.clone(),
             pid: self.pid,
             started_micros: self.started.as_micros(),
-            peer: self.peer.clone(),
+            peer: self.peer_addresses.clone(),
             cluster: self.cluster.map(|id| id.to_string()),
-            token: self.token.clone(),
+            token: self.join_token_file.clone(),
             shares: self.uses_shared_store,
             ephemeral: self.ephemeral,
-            data: self.data.clone(),
+            data: self.data_dir.clone(),
             place: self.location.clone(),
             running: self.running.clone(),
         };
@@ -116,12 +116,12 @@ impl LocalEntry {
             name: file.name,
             pid: file.pid,
             started: Timestamp::from_micros(file.started_micros),
-            peer: file.peer,
+            peer_addresses: file.peer,
             cluster,
-            token: file.token,
+            join_token_file: file.token,
             uses_shared_store: file.shares,
             ephemeral: file.ephemeral,
-            data: file.data,
+            data_dir: file.data,
             location: file.place,
             running: file.running,
         })
@@ -230,12 +230,12 @@ mod tests {
             name: "cat \"1\"".into(),
             pid: 7,
             started: Timestamp(5),
-            peer: vec!["127.0.0.1:50002".into(), "[::1]:50002".into()],
+            peer_addresses: vec!["127.0.0.1:50002".into(), "[::1]:50002".into()],
             cluster: Some(ClusterId(u128::MAX)),
-            token: Some("/data/join-token".into()),
+            join_token_file: Some("/data/join-token".into()),
             uses_shared_store: true,
             ephemeral: true,
-            data: "/data".into(),
+            data_dir: "/data".into(),
             location: current_location(),
             running: None,
         }
@@ -246,7 +246,7 @@ mod tests {
         assert_eq!(LocalEntry::decode(&entry().encode()), Some(entry()));
         let without = LocalEntry {
             cluster: None,
-            token: None,
+            join_token_file: None,
             ..entry()
         };
         assert_eq!(LocalEntry::decode(&without.encode()), Some(without));

@@ -13,10 +13,10 @@ use callboard_base::clock;
 
 use super::Error;
 
-const FILE: &str = "forming";
+const LOCK_FILE: &str = "forming";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The maximum number of bytes read for the holder's process id.
-const MAX_TEXT: u64 = 32;
+const MAX_PID_BYTES: u64 = 32;
 
 /// A guard that keeps other nodes of this machine from bootstrapping the cluster.
 ///
@@ -29,7 +29,7 @@ pub struct FormingGuard {
 }
 
 pub(super) async fn acquire(directory: &Path, timeout: Duration) -> Result<FormingGuard, Error> {
-    let path = directory.join(FILE);
+    let path = directory.join(LOCK_FILE);
     let failed = |source| Error::Io {
         path: path.clone(),
         source,
@@ -53,7 +53,7 @@ pub(super) async fn acquire(directory: &Path, timeout: Duration) -> Result<Formi
             Err(TryLockError::WouldBlock) => {
                 let mut by = String::new();
                 // The process id is only for the error text.
-                let _ = file.take(MAX_TEXT).read_to_string(&mut by);
+                let _ = file.take(MAX_PID_BYTES).read_to_string(&mut by);
                 return Err(Error::StillForming {
                     by: by.trim().to_owned(),
                     waited: timeout,

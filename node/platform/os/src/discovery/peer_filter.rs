@@ -39,7 +39,7 @@ impl PeerFilter {
     }
 
     pub(super) fn apply(self, mut entries: Vec<LocalEntry>) -> Vec<LocalEntry> {
-        let ephemeral = match self {
+        let wants_ephemeral = match self {
             Self::Durable => false,
             Self::Ephemeral => true,
             Self::PreferDurable => !entries
@@ -47,7 +47,7 @@ impl PeerFilter {
                 .any(|entry| !entry.ephemeral && entry.cluster.is_some()),
         };
 
-        entries.retain(|entry| entry.ephemeral == ephemeral);
+        entries.retain(|entry| entry.ephemeral == wants_ephemeral);
         entries
     }
 }

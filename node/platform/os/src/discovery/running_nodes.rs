@@ -79,8 +79,11 @@ impl NodeRegistry {
         let mut dirs = vec![node.data_dir.clone()];
         for (service_user, entry) in self.all_entries() {
             let is_member = entry.cluster.is_some() && entry.cluster == node.cluster_id;
-            if is_member && service_user == node.realm.service_user && entry.data != node.data_dir {
-                dirs.push(entry.data);
+            if is_member
+                && service_user == node.realm.service_user
+                && entry.data_dir != node.data_dir
+            {
+                dirs.push(entry.data_dir);
             }
         }
         dirs
@@ -90,9 +93,9 @@ impl NodeRegistry {
     /// compared by id, not by name.
     pub fn other_members(&self, data_dir: &Path) -> Vec<LocalEntry> {
         let (this_node, others): (Vec<_>, Vec<_>) = self
-            .entries()
+            .user_entries()
             .into_iter()
-            .partition(|entry| entry.data == data_dir);
+            .partition(|entry| entry.data_dir == data_dir);
         let Some(cluster) = this_node.iter().find_map(|entry| entry.cluster) else {
             return Vec::new();
         };
@@ -105,7 +108,7 @@ impl NodeRegistry {
 
     /// The entries of this user and of the services, each with the user id of its service.
     fn all_entries(&self) -> impl Iterator<Item = (Option<u32>, LocalEntry)> {
-        let user_entries = self.entries().into_iter().map(|entry| (None, entry));
+        let user_entries = self.user_entries().into_iter().map(|entry| (None, entry));
         let services = self
             .services
             .as_deref()
@@ -119,7 +122,7 @@ impl NodeRegistry {
         )
     }
 
-    fn entries(&self) -> Vec<LocalEntry> {
+    fn user_entries(&self) -> Vec<LocalEntry> {
         if self.check_owner().is_err() {
             return Vec::new();
         }
@@ -202,12 +205,12 @@ mod tests {
             name: app_id.into(),
             pid,
             started: Timestamp(1),
-            peer: Vec::new(),
+            peer_addresses: Vec::new(),
             cluster: None,
-            token: None,
+            join_token_file: None,
             uses_shared_store: false,
             ephemeral: false,
-            data: PathBuf::new(),
+            data_dir: PathBuf::new(),
             location: String::new(),
             running: Some(running),
         }
@@ -289,7 +292,7 @@ mod tests {
             let data = PathBuf::from(if node == 1 { "/secret" } else { "/data" });
             let member = LocalEntry {
                 cluster: Some(ClusterId(7)),
-                data,
+                data_dir: data,
                 ..entry(node, "shop")
             };
             LocalNodes::open_in(&base, "default")

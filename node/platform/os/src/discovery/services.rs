@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags};
 
-use super::directory::{ENTRY_EXTENSION, IN_RUNTIME_DIR, MAX_FILE_BYTES, MAX_FILES};
+use super::directory::{ENTRY_EXTENSION, MAX_FILE_BYTES, MAX_FILES, RUNTIME_SUBDIR};
 use super::{LocalEntry, RunningNode};
 
 /// The parent of the `RuntimeDirectory=` in `deploy/systemd/callboard@.service`.
@@ -36,7 +36,7 @@ pub(super) fn entries(parent: &Path) -> Vec<(u32, LocalEntry)> {
         let Some(user) = sole_writer(&service) else {
             continue;
         };
-        let files = children(service.join(IN_RUNTIME_DIR))
+        let files = children(service.join(RUNTIME_SUBDIR))
             .flat_map(children)
             .take(MAX_FILES);
         found.extend(

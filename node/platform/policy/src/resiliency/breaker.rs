@@ -26,7 +26,7 @@ pub struct BreakerSettings {
     /// it closes. At least one.
     pub trial_calls: u32,
     /// How often the counts are reset. Zero means never.
-    pub interval: Duration,
+    pub reset_interval: Duration,
     /// How long the breaker stays open.
     pub open_duration: Duration,
     /// The condition that opens a closed breaker. It is checked after each failure.
@@ -37,7 +37,7 @@ impl Default for BreakerSettings {
     fn default() -> Self {
         Self {
             trial_calls: 1,
-            interval: Duration::ZERO,
+            reset_interval: Duration::ZERO,
             open_duration: Duration::from_secs(60),
             trip: TripCondition::default(),
         }
@@ -284,7 +284,9 @@ impl CircuitBreaker {
         self.generation += 1;
         self.counts = BreakerCounts::default();
         self.expires_at = match state {
-            BreakerState::Closed => Some(settings.interval).filter(|interval| !interval.is_zero()),
+            BreakerState::Closed => {
+                Some(settings.reset_interval).filter(|interval| !interval.is_zero())
+            }
             BreakerState::Open => Some(settings.open_duration),
             BreakerState::HalfOpen => None,
         }

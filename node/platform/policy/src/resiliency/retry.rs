@@ -200,7 +200,7 @@ fn parse_codes(list: &str, valid: RangeInclusive<i32>) -> Result<Option<StatusCo
 /// The attempts of one call.
 #[derive(Debug, Clone)]
 pub struct RetryAttempts<'a> {
-    retry: &'a RetryPolicy,
+    policy: &'a RetryPolicy,
     began: Instant,
     /// Attempts after the first one.
     retries: u32,
@@ -208,9 +208,9 @@ pub struct RetryAttempts<'a> {
 
 impl<'a> RetryAttempts<'a> {
     /// Starts counting for a call whose first attempt begins at `now`.
-    pub fn new(retry: &'a RetryPolicy, now: Instant) -> Self {
+    pub fn new(policy: &'a RetryPolicy, now: Instant) -> Self {
         Self {
-            retry,
+            policy,
             began: now,
             retries: 0,
         }
@@ -237,7 +237,7 @@ impl<'a> RetryAttempts<'a> {
         random: f64,
     ) -> Option<Duration> {
         let delay = self
-            .retry
+            .policy
             .delay_after(self.retries, failure, remaining, random)?;
         self.retries += 1;
         (now.saturating_since(self.began).saturating_add(delay) <= MAX_ELAPSED_TIME)

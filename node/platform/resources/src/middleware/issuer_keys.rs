@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use callboard_http::body::Body;
 use callboard_http::client::forward_proxy::ForwardProxies;
-use callboard_http::client::http1::{Http1Pool, HttpExchange, OPEN, PoolLimits};
+use callboard_http::client::http1::{ALWAYS_OPEN, Http1Pool, HttpExchange, PoolLimits};
 use callboard_http::client::net::{ServerAddress, TlsTarget};
 use callboard_http::client::tls;
 use callboard_jwt::KeyCache;
@@ -28,21 +28,21 @@ use tokio_rustls::rustls::pki_types::ServerName;
 /// After this time the keys are fetched again, as in Dapr.
 const REFRESH_AFTER: Duration = Duration::from_secs(10 * 60);
 /// The time for one fetch, with discovery and redirects.
-const TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_DOCUMENT: u64 = 1 << 20;
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_DOCUMENT_BYTES: u64 = 1 << 20;
 const MAX_REDIRECTS: usize = 3;
-const CONNECTION: PoolLimits = PoolLimits {
-    connections: 1,
-    idle: 1,
+const SINGLE_CONNECTION: PoolLimits = PoolLimits {
+    max_connections: 1,
+    max_idle: 1,
     idle_timeout: KeyCache::MIN_FETCH_INTERVAL,
-    head: 64 << 10,
+    max_head_bytes: 64 << 10,
 };
 
-type FetchedKeys = Pin<Box<dyn Future<Output = Result<Vec<WebKey>, String>> + Send>>;
+type KeysFuture = Pin<Box<dyn Future<Output = Result<Vec<WebKey>, String>> + Send>>;
 
 struct KeyFetch {
     started_at: Instant,
-    keys: FetchedKeys,
+    keys: KeysFuture,
 }
 
 pub(super) struct IssuerKeys {
@@ -87,7 +87,7 @@ impl IssuerKeys {
     async fn fetch(&self, now: Instant) -> Option<Vec<WebKey>> {
         let mut running = self.running.lock().await;
         // The response to a fetch that was abandoned long ago may be out of date.
-        running.take_if(|fetch| now.saturating_since(fetch.started_at) >= TIMEOUT);
+        running.take_if(|fetch| now.saturating_since(fetch.started_at) >= FETCH_TIMEOUT);
 
         let start = || KeyFetch {
             started_at: now,
@@ -107,7 +107,7 @@ impl IssuerKeys {
 }
 
 async fn fetch_with_timeout(issuer: String, url: Option<Uri>) -> Result<Vec<WebKey>, String> {
-    tokio::time::timeout(TIMEOUT, fetch_keys(&issuer, url))
+    tokio::time::timeout(FETCH_TIMEOUT, fetch_keys(&issuer, url))
         .await
         .map_err(|_| "no answer in time".to_owned())?
 }
@@ -159,7 +159,7 @@ async fn fetch_json(mut url: Uri) -> Result<Value, String> {
             .into_parts();
         if head.status == StatusCode::OK {
             let bytes = body
-                .collect(MAX_DOCUMENT)
+                .collect(MAX_DOCUMENT_BYTES)
                 .await
                 .map_err(|error| format!("{url}: {error}"))?;
             let bytes = bytes.ok_or_else(|| format!("{url}: the answer is too large"))?;
@@ -215,7 +215,7 @@ async fn get(url: &Uri) -> anyhow::Result<Response<HttpExchange>> {
         host: host.to_owned(),
         port,
         tls,
-        timeout: TIMEOUT,
+        timeout: FETCH_TIMEOUT,
         is_external: true,
     };
     let route = ForwardProxies::read(|name| std::env::var(name).ok()).route(address);
@@ -242,8 +242,8 @@ async fn get(url: &Uri) -> anyhow::Result<Response<HttpExchange>> {
             .insert(PROXY_AUTHORIZATION, credentials);
     }
 
-    let pool = Http1Pool::new(route, CONNECTION);
-    Ok(pool.send(request, OPEN).await?)
+    let pool = Http1Pool::new(route, SINGLE_CONNECTION);
+    Ok(pool.send(request, ALWAYS_OPEN).await?)
 }
 
 #[cfg(test)]
@@ -260,7 +260,7 @@ mod tests {
             keys: Box::pin(async { Ok(Vec::new()) }),
         });
         assert!(
-            keys.fetch(Instant::ZERO.saturating_add(TIMEOUT - Duration::from_secs(1)))
+            keys.fetch(Instant::ZERO.saturating_add(FETCH_TIMEOUT - Duration::from_secs(1)))
                 .await
                 .is_some()
         );

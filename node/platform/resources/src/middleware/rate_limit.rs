@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use super::component::MiddlewareSettings;
 
-const RATE: &str = "maxRequestsPerSecond";
+const RATE_SETTING: &str = "maxRequestsPerSecond";
 const DEFAULT_RATE: f64 = 100.0;
 /// The maximum number of buckets, which needs a limit because clients choose their paths. Beyond
 /// it, the least recently used bucket is evicted.
@@ -36,19 +36,19 @@ pub(super) struct ClientRates {
 
 impl ClientRates {
     pub(crate) fn new(settings: &MiddlewareSettings) -> Result<Self, String> {
-        let per_second = match (settings.get(RATE), settings.0.first()) {
+        let per_second = match (settings.get(RATE_SETTING), settings.0.first()) {
             (Some(text), _) => text
                 .trim()
                 .parse::<f64>()
                 .ok()
                 .filter(|rate| rate.is_finite() && *rate > 0.0),
             (None, Some((other, _))) => {
-                return Err(format!("there is no setting {other}: write {RATE}"));
+                return Err(format!("there is no setting {other}: write {RATE_SETTING}"));
             }
             (None, None) => Some(DEFAULT_RATE),
         };
         let per_second = per_second
-            .ok_or_else(|| format!("metadata property {RATE} must be a positive value"))?;
+            .ok_or_else(|| format!("metadata property {RATE_SETTING} must be a positive value"))?;
 
         Ok(Self {
             per_second,
@@ -100,7 +100,7 @@ impl ClientRates {
 
 /// Identifies the client of a request. All IPv6 addresses of one /64 network are one client.
 pub(super) fn client_key(headers: &HeaderMap, peer: Option<IpAddr>) -> String {
-    let header = |name: &str| {
+    let last_entry = |name: &str| {
         headers
             .get_all(name)
             .iter()
@@ -113,7 +113,7 @@ pub(super) fn client_key(headers: &HeaderMap, peer: Option<IpAddr>) -> String {
     };
     let forwarded = ["x-forwarded-for", "x-real-ip"]
         .into_iter()
-        .filter_map(header)
+        .filter_map(last_entry)
         .find(|text| !text.is_empty());
 
     let address = forwarded.map_or(peer, |text| text.parse().ok());
@@ -155,10 +155,10 @@ mod tests {
     #[test]
     fn a_rate_must_be_positive_and_have_its_name() {
         for setting in [
-            (RATE, "0"),
-            (RATE, "-1"),
-            (RATE, "NaN"),
-            (RATE, ""),
+            (RATE_SETTING, "0"),
+            (RATE_SETTING, "-1"),
+            (RATE_SETTING, "NaN"),
+            (RATE_SETTING, ""),
             ("maxRequestPerSecond", "1"),
         ] {
             assert!(

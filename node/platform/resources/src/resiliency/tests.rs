@@ -75,7 +75,7 @@ fn a_resource_is_read_with_defaults_for_what_it_leaves_out() {
         resource.breakers["own"],
         BreakerSettings {
             trial_calls: 2,
-            interval: secs(8),
+            reset_interval: secs(8),
             open_duration: secs(45),
             trip
         }

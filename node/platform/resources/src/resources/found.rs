@@ -23,9 +23,9 @@ pub(super) struct FoundDocuments {
     pub texts: BTreeMap<ResourceKey, String>,
     pub complaints: Vec<IgnoredResource>,
     /// Whether any document is a state store, even one for another app.
-    pub names_stores: bool,
+    pub may_define_store: bool,
     /// Whether any document is a pub/sub component, even one for another app.
-    pub names_pubsubs: bool,
+    pub may_define_pubsub: bool,
     /// The names of all secret stores, also of those for other apps.
     pub secret_stores: BTreeSet<String>,
 }
@@ -55,8 +55,8 @@ impl FoundDocuments {
                 Err(reason) => {
                     // If a broken document looks like a state store, there must be no default
                     // store: it would store values without encryption.
-                    self.names_stores |= store::is_mentioned_in(text);
-                    self.names_pubsubs |= pubsub::is_mentioned_in(text);
+                    self.may_define_store |= store::is_mentioned_in(text);
+                    self.may_define_pubsub |= pubsub::is_mentioned_in(text);
                     let reason = IgnoreReason::Broken(format!("it is not valid: {reason}"));
                     self.complaints.push(IgnoredResource {
                         path: path.to_owned(),
@@ -72,7 +72,7 @@ impl FoundDocuments {
 
     /// Takes the access policies out of the documents. A file that cannot be read may have one, so
     /// it makes the list deny everything.
-    pub(super) fn workflow_access(
+    pub(super) fn take_workflow_access(
         &mut self,
         app_id: &str,
         files: &ResourceFiles,
@@ -95,8 +95,8 @@ impl FoundDocuments {
     /// Records a file that cannot be read. It may have a state store, so there must be no default
     /// store.
     pub(super) fn add_unreadable_file(&mut self, path: &Path, reason: &str) {
-        self.names_stores = true;
-        self.names_pubsubs = true;
+        self.may_define_store = true;
+        self.may_define_pubsub = true;
         let reason = IgnoreReason::Broken(format!("the file cannot be read: {reason}"));
         self.complaints.push(IgnoredResource {
             path: path.to_owned(),
@@ -114,8 +114,8 @@ impl FoundDocuments {
         reader: ResourceReader<'_>,
     ) -> Result<(), Error> {
         let key = document.key();
-        self.names_stores |= store::is_intended_store(&document);
-        self.names_pubsubs |= pubsub::is_intended_component(&document);
+        self.may_define_store |= store::is_intended_store(&document);
+        self.may_define_pubsub |= pubsub::is_intended_component(&document);
         if secrets::is_store(&document) {
             self.secret_stores.insert(key.1.clone());
         }

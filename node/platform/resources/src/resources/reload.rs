@@ -44,16 +44,16 @@ pub struct ResourceSource {
     /// The files of `--config`.
     pub configurations: Vec<PathBuf>,
     /// Whether the user has given `--config`.
-    pub names_configuration: bool,
+    pub has_config_flag: bool,
     /// `--ignore-middleware`.
     pub ignored_middleware: Vec<String>,
     /// Whether the app speaks gRPC. See [`ResourceReader::app_speaks_grpc`].
     pub app_speaks_grpc: bool,
     /// Whether a state store with the default name must exist, even if the files define only
     /// others.
-    pub default_store: bool,
+    pub needs_default_store: bool,
     /// `--built-in-broker`.
-    pub means_built_in_broker: bool,
+    pub confirms_built_in_broker: bool,
     /// A resource with `scopes` must name this app.
     pub app_id: String,
     /// `NAMESPACE`, if the environment sets it.
@@ -149,7 +149,7 @@ impl ResourceSource {
                 "{}: the rules of this Configuration count only if --config names it",
                 path.display()
             );
-            if !self.names_configuration {
+            if !self.has_config_flag {
                 let remedy = "if they are for another app, give --config=/dev/null";
                 return Err(Error::WithoutEffect(format!("{message}; {remedy}")));
             }
@@ -195,7 +195,8 @@ impl ResourceSource {
         let is_defined = resources
             .texts
             .contains_key(&component_key(store::DEFAULT_NAME));
-        if self.default_store && !is_defined && resources.store(store::DEFAULT_NAME).is_none() {
+        if self.needs_default_store && !is_defined && resources.store(store::DEFAULT_NAME).is_none()
+        {
             resources
                 .stores
                 .push(Arc::new(StateComponent::default_for_app(&self.app_id)));
@@ -211,7 +212,7 @@ impl ResourceSource {
     pub fn check(&self) -> Result<ResourceCheck, Error> {
         self.check_unused_rules()?;
         let mut found = Resources::check(&self.directories, &self.configurations, self.reader())?;
-        if !self.means_built_in_broker {
+        if !self.confirms_built_in_broker {
             found.faults.extend(
                 found
                     .remote_brokers
@@ -224,7 +225,7 @@ impl ResourceSource {
 
     /// Reports a problem for each Component that names a broker on another host.
     fn report_brokers(&self, problems: &NodeProblems, resources: &Resources) {
-        if !self.means_built_in_broker {
+        if !self.confirms_built_in_broker {
             let names = broker_checks::unconfirmed_remote(&resources.pubsubs);
             problems.set(
                 kinds::BROKER_NOT_REACHED,
@@ -342,7 +343,7 @@ impl ResourceSource {
     /// Reads the files, and replaces the resources if they have changed.
     fn reload(&self, live: &LiveResources, problems: &NodeProblems) {
         let current = live.current();
-        let mut unused = Vec::new();
+        let mut rejected_changes = Vec::new();
         let fallback = |path: &Path| current.files.text(path).map(str::to_owned);
         // The files in the home directory are listed one by one. If one is deleted, the others can
         // still change.
@@ -355,7 +356,7 @@ impl ResourceSource {
 
         let read = ResourceFiles::read(&directories, &self.configurations, fallback).and_then(
             |mut files| {
-                unused = self.restore_broken(&mut files, &current);
+                rejected_changes = self.restore_broken(&mut files, &current);
                 self.parse(files, &current)
             },
         );
@@ -367,12 +368,12 @@ impl ResourceSource {
                 );
                 let message = "the changed resource files cannot be used, so the former resources \
                             stay in use";
-                unused.push(Problem::new(kinds::RESOURCE_INVALID, message, SEE_LOG));
-                return report(problems, &current, unused);
+                rejected_changes.push(Problem::new(kinds::RESOURCE_INVALID, message, SEE_LOG));
+                return report(problems, &current, rejected_changes);
             }
         };
 
-        report(problems, &resources, unused);
+        report(problems, &resources, rejected_changes);
         self.report_brokers(problems, &resources);
         let is_new = |complaint: &&IgnoredResource| {
             let fault = complaint
@@ -388,18 +389,18 @@ impl ResourceSource {
 
         // Secrets that are temporarily unreadable must not replace those that were read before.
         let breaks_nothing = resources
-            .faulty
+            .fault_counts
             .keys()
-            .all(|resource| current.faulty.contains_key(resource));
-        let has_other_secrets = resources.secrets != current.secrets && breaks_nothing;
-        if has_other_secrets {
+            .all(|resource| current.fault_counts.contains_key(resource));
+        let secrets_changed = resources.secrets != current.secrets && breaks_nothing;
+        if secrets_changed {
             tracing::info!("the secrets of a store have changed");
         }
 
         // A renamed file counts, too: when it breaks later, its old content is looked up by the new
         // name.
-        let has_other_files = resources.files != current.files;
-        if resources.log_changes(&current) || has_other_secrets || has_other_files {
+        let files_changed = resources.files != current.files;
+        if resources.log_changes(&current) || secrets_changed || files_changed {
             resources.reuse_executors(&current);
             resources.log_policy_warnings();
             resources.log_components(Some(&current));
@@ -487,13 +488,13 @@ impl ResourceSource {
 }
 
 /// Reports as problems the files of `resources` that have errors, and the changes that are
-/// `unused`.
-fn report(problems: &NodeProblems, resources: &Resources, unused: Vec<Problem>) {
+/// `rejected_changes`.
+fn report(problems: &NodeProblems, resources: &Resources, rejected_changes: Vec<Problem>) {
     let paths: BTreeSet<_> = resources.faults.iter().map(|(path, _)| path).collect();
     let faulty = paths
         .into_iter()
         .map(|path| file_problem(path, "has an error, so not all of it has its effect"));
-    problems.set(kinds::RESOURCE_INVALID, faulty.chain(unused));
+    problems.set(kinds::RESOURCE_INVALID, faulty.chain(rejected_changes));
 }
 
 fn file_problem(path: &Path, state: &str) -> Problem {

@@ -67,8 +67,8 @@ fn flatten(path: &str, value: &Value, separator: &str, texts: &mut SecretTexts) 
         Value::Number(number) => drop(texts.insert(path.to_owned(), number.to_string())),
         Value::String(text) => drop(texts.insert(path.to_owned(), text.clone())),
         Value::Array(values) => {
-            for (n, value) in values.iter().enumerate() {
-                flatten(&child_path(&n.to_string()), value, separator, texts);
+            for (index, value) in values.iter().enumerate() {
+                flatten(&child_path(&index.to_string()), value, separator, texts);
             }
         }
         Value::Object(values) => {

@@ -15,7 +15,7 @@ use prometheus::proto::{Counter, Metric, MetricFamily};
 use prometheus::{Histogram, HistogramOpts, HistogramVec};
 
 use super::path_labels::{BoundedLabel, LabelEvidence, OTHER, PathLabels};
-use super::{Metrics, computed_by};
+use super::{Metrics, computed_with_labels};
 
 /// Upper bounds of latencies, in milliseconds, as in Dapr.
 const LATENCY_BUCKETS: [f64; 34] = [
@@ -163,7 +163,7 @@ impl HttpCalls {
     /// Counts one call.
     pub fn record(&self, call: &HttpCall<'_>) {
         let verb = if self.includes_verbs {
-            method_label(call.method)
+            verb_label(call.method)
         } else {
             ""
         };
@@ -293,7 +293,7 @@ pub fn register_counts(
     let latency = latency.clone();
     let counts = counts.to_vec();
 
-    metrics.compute(move || {
+    metrics.register_computed(move || {
         let recorded = latency.collect();
         counts
             .iter()
@@ -304,7 +304,7 @@ pub fn register_counts(
 
 /// Builds a family with one counter for each recorded histogram.
 fn counter_family(recorded: &[MetricFamily], name: &str, help: &str) -> MetricFamily {
-    let mut family = computed_by(COUNTER, name, help, Vec::<([_; 0], f64)>::new());
+    let mut family = computed_with_labels(COUNTER, name, help, Vec::<([_; 0], f64)>::new());
     family.set_metric(
         recorded
             .iter()
@@ -330,7 +330,7 @@ pub fn milliseconds(duration: Duration) -> f64 {
 }
 
 /// Returns the label of a method. Callers may invent methods, so all unknown ones share a label.
-fn method_label(method: &Method) -> &str {
+fn verb_label(method: &Method) -> &str {
     match *method {
         Method::GET
         | Method::HEAD

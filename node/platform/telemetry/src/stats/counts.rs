@@ -37,7 +37,7 @@ const MAX_NAME_BYTES: usize = 128;
 
 /// The upper bounds of the buckets in microseconds. One more bucket has the longer calls. Every
 /// second bound is one of the histogram for Prometheus.
-const BOUNDS: [u64; 31] = [
+const BUCKET_BOUNDS_MICROS: [u64; 31] = [
     100, 160, 250, 360, 500, 700, 1_000, 1_600, 2_500, 3_600, 5_000, 7_000, 10_000, 16_000, 25_000,
     36_000, 50_000, 70_000, 100_000, 160_000, 250_000, 360_000, 500_000, 700_000, 1_000_000,
     1_600_000, 2_500_000, 3_600_000, 5_000_000, 7_000_000, 10_000_000,
@@ -57,7 +57,7 @@ pub struct CallCounts {
 impl CallCounts {
     fn count(&mut self, call: EndedCall) {
         let micros = u64::try_from(call.duration.as_micros()).unwrap_or(u64::MAX);
-        self.buckets[BOUNDS.partition_point(|bound| *bound < micros)] += 1;
+        self.buckets[BUCKET_BOUNDS_MICROS.partition_point(|bound| *bound < micros)] += 1;
         self.errors += u64::from(call.is_failed);
         self.sum = self.sum.saturating_add(micros);
         self.longest = self.longest.max(micros);
@@ -83,7 +83,7 @@ impl CallCounts {
     /// Interpolates within the bucket. Returns 0 if there are no calls.
     pub fn percentile_ms(&self, share: f64) -> f64 {
         let rank = share * self.calls() as f64;
-        let bounds = BOUNDS.into_iter().chain([u64::MAX]);
+        let bounds = BUCKET_BOUNDS_MICROS.into_iter().chain([u64::MAX]);
 
         let mut calls_below = 0.0;
         let mut lower = 0;
@@ -107,9 +107,9 @@ impl CallCounts {
 
     /// Returns the Prometheus buckets: each upper bound in seconds, with its cumulative call count.
     pub(super) fn cumulative(&self) -> impl Iterator<Item = (f64, u64)> {
-        (0..BOUNDS.len()).step_by(2).map(|index| {
+        (0..BUCKET_BOUNDS_MICROS.len()).step_by(2).map(|index| {
             (
-                BOUNDS[index] as f64 / 1e6,
+                BUCKET_BOUNDS_MICROS[index] as f64 / 1e6,
                 self.buckets[..=index].iter().sum::<u64>(),
             )
         })

@@ -25,7 +25,7 @@ use super::reports::{
 use super::steps::{CallStep, NotableStep, StepContext, StepLog, TraceNotice};
 use super::text::truncate;
 use super::turns::TurnMemory;
-use crate::metrics::{Metrics, computed_by};
+use crate::metrics::{Metrics, computed_with_labels};
 
 /// The duration from which a call is slow, so that the nodes keep its steps.
 pub const SLOW_THRESHOLD: Duration = Duration::from_millis(250);
@@ -137,7 +137,7 @@ impl CallStats {
         self.running_steps(trace).load(Ordering::Relaxed) > 0
     }
 
-    pub(super) fn add(&self, step: CallStep) {
+    pub(super) fn add_step(&self, step: CallStep) {
         self.step_log(step.context.trace)
             .add(step, |trace| self.is_running(trace));
     }
@@ -386,7 +386,7 @@ impl CallStats {
     /// Adds `callboard_turn_seconds` to the metrics page.
     pub fn register(&self, metrics: &Metrics) {
         let stats = self.clone();
-        metrics.compute(move || vec![stats.turn_seconds()]);
+        metrics.register_computed(move || vec![stats.turn_seconds()]);
     }
 
     /// Builds the `callboard_turn_seconds` histograms, summed over callers and namespaces.
@@ -410,7 +410,7 @@ impl CallStats {
             .cloned()
             .map(|(kind, method)| ([("actor_type", kind), ("method", method)], 0.0));
         let help = "Time from the request for a turn to its answer or its failure.";
-        let mut family = computed_by(
+        let mut family = computed_with_labels(
             MetricType::HISTOGRAM,
             "callboard_turn_seconds",
             help,

@@ -308,7 +308,7 @@ impl StepWatch {
         self.step.duration = clock::monotonic().saturating_since(self.step.began);
         self.step.error = error.map(|error| truncate(&error.to_string(), MAX_ERROR_BYTES).into());
         self.has_ended = true;
-        self.stats.add(self.step.clone());
+        self.stats.add_step(self.step.clone());
     }
 
     /// Ends the step with the outcome of its request.
@@ -406,7 +406,7 @@ impl Drop for CallWatch<'_> {
                 turn: turn.span,
                 is_guess,
             });
-            stats.add(CallStep {
+            stats.add_step(CallStep {
                 context: StepContext {
                     trace: turn.trace,
                     ..step.context

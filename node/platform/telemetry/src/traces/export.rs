@@ -16,11 +16,11 @@ use bytes::Bytes;
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_http::body::Body;
-use callboard_http::client::http1::{Http1Pool, OPEN};
+use callboard_http::client::http1::{ALWAYS_OPEN, Http1Pool};
 use callboard_http::client::http2::Http2Pool;
 use callboard_http::client::net::{ServerAddress, TlsTarget};
 use callboard_http::client::{http1, tls};
-use callboard_http::grpc::status::GRPC;
+use callboard_http::grpc::status::GRPC_CONTENT_TYPE;
 use callboard_http::grpc::{Code, GrpcStatus, frame};
 use futures_util::future::join_all;
 use http::header::{CONTENT_TYPE, HOST, HeaderValue, TE};
@@ -46,10 +46,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 const MAX_HEAD_BYTES: usize = 64 << 10;
 const POOL_LIMITS: http1::PoolLimits = http1::PoolLimits {
-    connections: 2,
-    idle: 1,
+    max_connections: 2,
+    max_idle: 1,
     idle_timeout: Duration::from_secs(30),
-    head: MAX_HEAD_BYTES,
+    max_head_bytes: MAX_HEAD_BYTES,
 };
 
 static EXPORTER: OnceLock<SpanExporter> = OnceLock::new();
@@ -215,13 +215,13 @@ async fn export_spans(
 ) {
     let mut batch = Vec::new();
     loop {
-        let first = tokio::select! {
+        let flush_request = tokio::select! {
             biased;
             () = tasks.stopping() => return,
             Some(done) = flush_requests.recv() => Err(done),
             read = queue.recv_many(&mut batch, MAX_BATCH_SIZE) => Ok(read),
         };
-        let done = match first {
+        let done = match flush_request {
             Err(done) => Some(done),
             Ok(_) => fill_batch(&mut queue, &mut flush_requests, &mut batch).await,
         };
@@ -317,7 +317,7 @@ impl SpanCollector {
             .map_err(|error| ExportStartError::Authority(error.into()))?;
         headers.insert(HOST, host);
         let content_type = match format {
-            CollectorFormat::Grpc => GRPC,
+            CollectorFormat::Grpc => GRPC_CONTENT_TYPE,
             CollectorFormat::Http => HeaderValue::from_static("application/x-protobuf"),
             CollectorFormat::Zipkin => HeaderValue::from_static("application/json"),
         };
@@ -423,7 +423,7 @@ impl SpanCollector {
         match &self.connection {
             CollectorConnection::Http1(pool) => {
                 let (head, response) = pool
-                    .send(request, OPEN)
+                    .send(request, ALWAYS_OPEN)
                     .await
                     .map_err(|error| error.to_string())?
                     .into_parts();
@@ -437,7 +437,7 @@ impl SpanCollector {
             }
             CollectorConnection::Http2(connections) => {
                 let sent = connections
-                    .send(request, OPEN)
+                    .send(request, ALWAYS_OPEN)
                     .await
                     .map_err(|error| error.to_string())?;
                 let (mut head, response) = sent.into_parts();

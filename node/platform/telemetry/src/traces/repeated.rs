@@ -12,7 +12,7 @@ const MIN_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub struct RepeatedLine {
     /// When the line may be logged again, in microseconds of the monotonic clock.
-    next: AtomicU64,
+    next_allowed: AtomicU64,
     suppressed: AtomicU64,
 }
 
@@ -20,7 +20,7 @@ impl RepeatedLine {
     /// Creates the limiter for a line that has not appeared yet.
     pub const fn new() -> Self {
         Self {
-            next: AtomicU64::new(0),
+            next_allowed: AtomicU64::new(0),
             suppressed: AtomicU64::new(0),
         }
     }
@@ -31,10 +31,10 @@ impl RepeatedLine {
     /// one, too.
     pub fn record(&self) -> Option<u64> {
         let now = clock::monotonic();
-        let next = self.next.load(Ordering::Relaxed);
+        let next = self.next_allowed.load(Ordering::Relaxed);
         let should_log = now.0 >= next
             && self
-                .next
+                .next_allowed
                 .compare_exchange(
                     next,
                     now.saturating_add(MIN_INTERVAL).0,
@@ -62,7 +62,7 @@ mod tests {
             [line.record(), line.record(), line.record()],
             [Some(0), None, None]
         );
-        line.next.store(0, Ordering::Relaxed);
+        line.next_allowed.store(0, Ordering::Relaxed);
         assert_eq!([line.record(), line.record()], [Some(2), None]);
     }
 }

@@ -54,13 +54,18 @@ impl Span {
 
     /// Starts a [`child`](Self::child) span for the turn of an actor. Its id has a new mark.
     pub fn turn(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
-        Self::begin_child(headers, SpanKind::Internal, name, SpanContext::turn)
+        Self::begin_child(
+            headers,
+            SpanKind::Internal,
+            name,
+            SpanContext::child_for_turn,
+        )
     }
 
     /// Starts a [`child`](Self::child) span for the delivery of an event. Its id has a new mark,
     /// because the turn that has published the event does not wait for it.
     pub fn delivery(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
-        Self::begin_child(headers, SpanKind::Server, name, SpanContext::turn)
+        Self::begin_child(headers, SpanKind::Server, name, SpanContext::child_for_turn)
     }
 
     fn begin_child(

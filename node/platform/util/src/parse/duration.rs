@@ -136,7 +136,7 @@ impl CalendarInterval {
     /// shorter month), then the exact part. Returns `None` when the result is not a representable
     /// instant.
     pub fn after(self, base: Timestamp) -> Option<Timestamp> {
-        let moved = if self.months == 0 {
+        let after_months = if self.months == 0 {
             base.as_micros()
         } else {
             let date = DateTime::from_timestamp_micros(base.as_micros())?;
@@ -145,7 +145,7 @@ impl CalendarInterval {
         };
 
         let micros = i64::try_from(ceil_micros(self.nanos)).ok()?;
-        moved.checked_add(micros).map(Timestamp)
+        after_months.checked_add(micros).map(Timestamp)
     }
 
     /// Formats the interval as Go does. Returns `None` if it has months or is negative.
@@ -407,23 +407,23 @@ fn parse_go_nanos(text: &str, largest_unit: i128) -> Option<i64> {
 /// Parses an ISO 8601 duration (`P…`) without repetitions.
 fn parse_iso(text: &str) -> Option<CalendarInterval> {
     let mut rest = text.strip_prefix(['P', 'p'])?;
-    let mut in_time = false;
+    let mut in_time_part = false;
     let mut months: i128 = 0;
     let mut nanos: i128 = 0;
 
     while !rest.is_empty() {
         if let Some(after) = rest.strip_prefix(['T', 't']) {
-            if in_time {
+            if in_time_part {
                 return None;
             }
-            in_time = true;
+            in_time_part = true;
             rest = after;
             continue;
         }
 
         let (number, after) = DecimalNumber::split(rest, &['.', ','])?;
         let unit = after.chars().next()?.to_ascii_uppercase();
-        match (in_time, unit) {
+        match (in_time_part, unit) {
             (false, 'Y') => months = months.checked_add(number.scaled_exactly(12)?)?,
             (false, 'M') => months = months.checked_add(number.scaled_exactly(1)?)?,
             (false, 'W') => nanos = nanos.checked_add(number.scaled(NANOS_PER_WEEK)?)?,
@@ -455,12 +455,12 @@ impl DecimalNumber {
 
     /// Takes a number from the front; `None` when there is none. One of its parts may be empty
     /// (`.5s`, `5.s`).
-    fn split<'a>(text: &'a str, points: &[char]) -> Option<(DecimalNumber, &'a str)> {
+    fn split<'a>(text: &'a str, decimal_points: &[char]) -> Option<(DecimalNumber, &'a str)> {
         let end = digits_end(text);
         let whole_text = &text[..end];
         let mut rest = &text[end..];
         let mut fraction_text = "";
-        if let Some(after) = rest.strip_prefix(points) {
+        if let Some(after) = rest.strip_prefix(decimal_points) {
             let end = digits_end(after);
             fraction_text = &after[..end];
             rest = &after[end..];

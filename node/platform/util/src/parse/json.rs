@@ -214,20 +214,20 @@ pub fn compact(text: &str) -> Cow<'_, str> {
     let mut out = String::with_capacity(text.len());
     let mut in_string = false;
     let mut escaped = false;
-    let mut copied = 0;
+    let mut copied_up_to = 0;
     for (index, byte) in text.bytes().enumerate() {
         if in_string {
             in_string = escaped || byte != b'"';
             escaped = !escaped && byte == b'\\';
         } else if matches!(byte, b' ' | b'\t' | b'\n' | b'\r') {
-            out.push_str(&text[copied..index]);
-            copied = index + 1;
+            out.push_str(&text[copied_up_to..index]);
+            copied_up_to = index + 1;
         } else {
             in_string = byte == b'"';
         }
     }
 
-    (out + &text[copied..]).into()
+    (out + &text[copied_up_to..]).into()
 }
 
 /// Encodes `text` as a JSON string, quotes included.

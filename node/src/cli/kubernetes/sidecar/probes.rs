@@ -60,14 +60,14 @@ fn startup_probe(container: &Map<String, Value>) -> Option<Value> {
 /// Returns the probe in `field` of a container, with a number in place of a named port.
 fn container_probe(container: &Map<String, Value>, field: &str) -> Option<Value> {
     let mut probe = container.get(field)?.clone();
-    let declared = container.get("ports").and_then(Value::as_array);
+    let declared_ports = container.get("ports").and_then(Value::as_array);
 
     for port in probe
         .as_object_mut()?
         .values_mut()
         .filter_map(|action| action.get_mut("port"))
     {
-        if let Some(named_port) = declared
+        if let Some(named_port) = declared_ports
             .into_iter()
             .flatten()
             .find(|entry| entry["name"] == *port)

@@ -83,7 +83,7 @@ impl ActorBinding {
     }
 
     /// Returns a name for marks that no actor has yet, because revisions are never reused.
-    pub(crate) fn new_marks(name: &str, revision: u64) -> String {
+    pub(crate) fn fresh_marks_name(name: &str, revision: u64) -> String {
         format!("{name}\0{revision:x}")
     }
 }
@@ -108,7 +108,7 @@ impl GroupHistory {
     ///
     /// Only the events of a replay get new marks. So a later event has one mark, also in a window
     /// from before the seek.
-    pub fn marks_at(&self, position: u64) -> Option<String> {
+    pub fn marks_name_at(&self, position: u64) -> Option<String> {
         let marks = &self.actors.as_ref()?.marks;
         let replay_revision = self
             .replay
@@ -116,7 +116,7 @@ impl GroupHistory {
             .and_then(|replay| replay.marks);
         Some(replay_revision.map_or_else(
             || marks.clone(),
-            |revision| ActorBinding::new_marks(marks, revision),
+            |revision| ActorBinding::fresh_marks_name(marks, revision),
         ))
     }
 

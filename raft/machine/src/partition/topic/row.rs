@@ -56,8 +56,10 @@ pub const fn batch_end(position: u64) -> u64 {
 
 /// Returns the keys of the one or two rows that may contain this event.
 pub fn candidate_event_keys(position: u64) -> impl Iterator<Item = String> {
-    let shared = Some(batch_end(position)).filter(|end| *end != position);
-    std::iter::once(position).chain(shared).map(event_key)
+    let shared_row_end = Some(batch_end(position)).filter(|end| *end != position);
+    std::iter::once(position)
+        .chain(shared_row_end)
+        .map(event_key)
 }
 
 /// Returns the key of a [`ParkedRecord`].

@@ -22,10 +22,10 @@ const MAX_FORMER_GROUPS: usize = 16;
 impl<T: PartitionRows> ShardEdit<'_, T> {
     /// Returns the group, and all others that are bound to its target.
     pub(super) fn subscription_names(&mut self, group: &str) -> Result<Vec<String>, T::Error> {
-        let actors = self
+        let binding = self
             .progress_mut(group)?
             .and_then(|progress| progress.history.actors.as_ref());
-        Ok(actors.map_or_else(|| vec![group.to_owned()], bound_groups))
+        Ok(binding.map_or_else(|| vec![group.to_owned()], bound_groups))
     }
 
     /// Binds `group` to `target`, so that a renamed group continues where its former name left off.
@@ -37,11 +37,11 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             return Ok(());
         }
 
-        let former = self
+        let former_binding = self
             .read_progress(group)?
             .history
             .actors
-            .filter(|actors| !actors.is_shared());
+            .filter(|binding| !binding.is_shared());
         self.unbind(group)?;
         let Some(target) = target else { return Ok(()) };
 
@@ -63,7 +63,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         // After a rollback, the group's progress is more recent than what it saved when it left
         // this target.
         let is_outdated = |vacated: &GroupProgress| {
-            former.is_some()
+            former_binding.is_some()
                 && vacated.cursor <= current.cursor
                 && vacated.history.had_name(group, 0)
         };
@@ -76,7 +76,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             // The group may have handled later events under another target.
             progress.skip_to(current.cursor);
             self.put(UNBOUND_KEY.to_owned(), &unbound);
-        } else if let Some(former) = former {
+        } else if let Some(former_binding) = former_binding {
             // The group keeps its marks, because a crash may have lost acknowledgements. Its old
             // target gets new ones.
             if let Some(old) = unbound
@@ -84,22 +84,25 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
                 .and_then(|vacated| vacated.history.actors.as_mut())
             {
                 debug_assert_eq!(
-                    old.target, former.target,
+                    old.target, former_binding.target,
                     "the group has just left this target"
                 );
-                old.marks = ActorBinding::new_marks(group, self.revision);
+                old.marks = ActorBinding::fresh_marks_name(group, self.revision);
             }
-            progress.history.actors = Some(ActorBinding { target, ..former });
+            progress.history.actors = Some(ActorBinding {
+                target,
+                ..former_binding
+            });
             self.put(UNBOUND_KEY.to_owned(), &unbound);
         }
 
-        let mut actors = progress
+        let mut binding = progress
             .history
             .actors
             .take()
             .unwrap_or_else(|| self.new_binding(group, target, &joined, &unbound));
-        actors.groups.retain(|(name, _)| name != group);
-        actors
+        binding.groups.retain(|(name, _)| name != group);
+        binding
             .groups
             .push((group.to_owned(), ActorBinding::STILL_BOUND));
 
@@ -110,7 +113,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             ..progress
         };
         self.writes.groups.insert(group.to_owned(), progress);
-        self.put_binding(&actors)
+        self.put_binding(&binding)
     }
 
     /// Creates a binding whose marks no other subscription of the shard uses.
@@ -128,7 +131,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             .filter_map(|other| other.history.actors.as_ref());
         let is_taken = others.any(|other| other.marks == group);
         let marks = if is_taken {
-            ActorBinding::new_marks(group, self.revision)
+            ActorBinding::fresh_marks_name(group, self.revision)
         } else {
             group.to_owned()
         };
@@ -143,29 +146,29 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     /// Removes `group` from its subscription. If it was the last group, saves the subscription's
     /// progress for a later one.
     pub(super) fn unbind(&mut self, group: &str) -> Result<(), T::Error> {
-        let actors = self
+        let binding = self
             .progress_mut(group)?
             .and_then(|progress| progress.history.actors.take());
-        let Some(mut actors) = actors else {
+        let Some(mut binding) = binding else {
             return Ok(());
         };
 
-        actors.groups.retain(|(name, _)| name != group);
-        let bound_count = bound_groups(&actors).len();
-        actors
+        binding.groups.retain(|(name, _)| name != group);
+        let bound_count = bound_groups(&binding).len();
+        binding
             .groups
             .push((group.to_owned(), self.writes.head.next));
-        actors
+        binding
             .groups
             .sort_by_key(|(_, end)| std::cmp::Reverse(*end));
-        actors.groups.truncate(bound_count + MAX_FORMER_GROUPS);
+        binding.groups.truncate(bound_count + MAX_FORMER_GROUPS);
         if bound_count > 0 {
-            return self.put_binding(&actors);
+            return self.put_binding(&binding);
         }
 
         let mut vacated = self.read_progress(group)?;
         vacated.attempts.clear();
-        vacated.history.actors = Some(actors);
+        vacated.history.actors = Some(binding);
 
         let mut unbound = self
             .get::<Vec<GroupProgress>>(UNBOUND_KEY)?
@@ -210,19 +213,19 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     }
 
     /// Stores the binding in every group that is bound to it.
-    fn put_binding(&mut self, actors: &ActorBinding) -> Result<(), T::Error> {
+    fn put_binding(&mut self, binding: &ActorBinding) -> Result<(), T::Error> {
         self.writes.groups_changed = true;
-        for name in bound_groups(actors) {
+        for name in bound_groups(binding) {
             if let Some(progress) = self.progress_mut(&name)? {
-                progress.history.actors = Some(actors.clone());
+                progress.history.actors = Some(binding.clone());
             }
         }
         Ok(())
     }
 }
 
-fn bound_groups(actors: &ActorBinding) -> Vec<String> {
-    let bound = actors
+fn bound_groups(binding: &ActorBinding) -> Vec<String> {
+    let bound = binding
         .groups
         .iter()
         .filter(|(_, end)| *end == ActorBinding::STILL_BOUND);

@@ -58,7 +58,7 @@ impl TopicDraft {
 
 impl<T: PartitionRows> ShardEdit<'_, T> {
     /// Marks the most recently appended event as a dead letter.
-    pub(super) fn label(&mut self, letter: &DeadLetterRecord) -> Result<(), T::Error> {
+    pub(super) fn label_dead_letter(&mut self, letter: &DeadLetterRecord) -> Result<(), T::Error> {
         let reason = limits::truncate(&letter.reason, limits::MAX_DROP_REASON_BYTES).to_owned();
         let letter = Some(DeadLetterRecord {
             reason,

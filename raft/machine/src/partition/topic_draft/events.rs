@@ -26,13 +26,13 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         limit: BacklogLimit,
     ) -> OpVerdict<T> {
         let head = self.writes.head;
-        let count = head.pinned().saturating_add(events.len() as u64);
-        let size = head
+        let required_events = head.pinned().saturating_add(events.len() as u64);
+        let required_bytes = head
             .pinned_bytes()
             .saturating_add(events.iter().map(event_size).sum());
         // The capacity that remains for the events already in the shard.
-        let max_events = limit.events.saturating_sub(count);
-        let max_bytes = limit.bytes.saturating_sub(size);
+        let max_events = limit.events.saturating_sub(required_events);
+        let max_bytes = limit.bytes.saturating_sub(required_bytes);
 
         let exceeds_capacity =
             |head: ShardHead| head.waiting() > max_events || head.waiting_bytes() > max_bytes;
@@ -42,7 +42,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             self.set_first_waiting(delivered)?;
         }
 
-        let can_fit = count <= limit.events && size <= limit.bytes;
+        let can_fit = required_events <= limit.events && required_bytes <= limit.bytes;
         if !can_fit || exceeds_capacity(self.writes.head) {
             match limit.overflow {
                 BacklogOverflow::Admit => {}

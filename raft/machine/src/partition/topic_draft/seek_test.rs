@@ -136,13 +136,13 @@ fn actors_get_events_again_only_on_request_and_then_under_new_marks() {
     rig.run(bind("a", 1));
     rig.run([acknowledge("a", &[0, 1, 2, 4]), seek(0, false)]);
     assert_eq!(rig.waiting("a"), [3, 5]);
-    let mut marks = BTreeSet::from([rig.history("a").marks_at(2)]);
+    let mut marks = BTreeSet::from([rig.history("a").marks_name_at(2)]);
     for _ in 0..2 {
         rig.run([seek(2, true)]);
         assert_eq!(rig.waiting("a"), [2, 3, 4, 5]);
-        assert!(marks.insert(rig.history("a").marks_at(2)));
+        assert!(marks.insert(rig.history("a").marks_name_at(2)));
         assert_eq!(
-            rig.history("a").marks_at(EVENTS).as_deref(),
+            rig.history("a").marks_name_at(EVENTS).as_deref(),
             Some("a"),
             "the name that early backups have"
         );
@@ -165,14 +165,17 @@ fn a_renamed_group_of_actors_continues_and_another_target_gets_everything() {
     }
     rig.run(bind("c", 1));
     assert_eq!(rig.waiting("c"), [2, 5]);
-    assert_eq!(rig.history("c").marks_at(2).as_deref(), Some("a"));
+    assert_eq!(rig.history("c").marks_name_at(2).as_deref(), Some("a"));
     assert_eq!(
         [5, EVENTS].map(|position| rig.history("c").had_name("a", position)),
         [true, false]
     );
     rig.run(bind("a", 2));
     assert_eq!(rig.waiting("a"), [0, 1, 2, 3, 4, 5]);
-    assert_ne!(rig.history("a").marks_at(2), rig.history("c").marks_at(2));
+    assert_ne!(
+        rig.history("a").marks_name_at(2),
+        rig.history("c").marks_name_at(2)
+    );
 }
 
 #[test]
@@ -266,10 +269,13 @@ fn a_group_keeps_its_marks_and_acknowledgements_under_another_method_and_after_t
     for (target, position) in [(1, 0), (2, 2), (1, 4)] {
         rig.run(bind("a", target));
         rig.run([acknowledge("a", &[position])]);
-        assert_eq!(rig.history("a").marks_at(1).as_deref(), Some("a"));
+        assert_eq!(rig.history("a").marks_name_at(1).as_deref(), Some("a"));
     }
     assert_eq!(rig.waiting("a"), [1, 3, 5]);
     rig.run(bind("b", 2));
     assert_eq!(rig.waiting("b"), [1, 3, 4, 5]);
-    assert_ne!(rig.history("b").marks_at(1), rig.history("a").marks_at(1));
+    assert_ne!(
+        rig.history("b").marks_name_at(1),
+        rig.history("a").marks_name_at(1)
+    );
 }

@@ -156,7 +156,7 @@ impl AsyncRead for SimStream {
                 let length = bytes.len().min(buffer.remaining());
                 buffer.put_slice(&bytes[..length]);
                 bytes.advance(length);
-                pipe.unread -= length;
+                pipe.unread_bytes -= length;
                 pipe.arrived.pop_front_if(|bytes| bytes.is_empty());
             }
             wake(&mut pipe.writer);
@@ -184,12 +184,12 @@ impl AsyncWrite for SimStream {
         };
 
         let pipe = &mut connection.pipes[side];
-        if pipe.unread >= WINDOW_BYTES {
+        if pipe.unread_bytes >= WINDOW_BYTES {
             pipe.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
 
-        let length = bytes.len().min(WINDOW_BYTES - pipe.unread);
+        let length = bytes.len().min(WINDOW_BYTES - pipe.unread_bytes);
         if length > 0 {
             network.send(self.id, side, Bytes::copy_from_slice(&bytes[..length]));
         }

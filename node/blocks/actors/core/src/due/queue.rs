@@ -125,7 +125,7 @@ impl FiringQueue {
         let before = self.due_times.insert(key.id.clone(), key.due);
         assert!(before.is_none(), "a reminder is queued once");
         self.ready.insert(key, version);
-        self.settle();
+        self.set_aside_blocked();
     }
 
     pub(super) fn remove(&mut self, id: &ReminderId) {
@@ -142,12 +142,12 @@ impl FiringQueue {
             line.aside.remove(&(due, id.name.clone()));
         }
 
-        self.refresh(&id.actor);
-        self.settle();
+        self.requeue_set_aside(&id.actor);
+        self.set_aside_blocked();
     }
 
     /// Takes the first reminder if it is due, and counts it as pending.
-    pub(super) fn begin(&mut self, now: Timestamp) -> Option<(DueKey, ReminderVersion)> {
+    pub(super) fn take_first_due(&mut self, now: Timestamp) -> Option<(DueKey, ReminderVersion)> {
         let first = self
             .ready
             .first_entry()
@@ -162,13 +162,13 @@ impl FiringQueue {
         );
         line.running += 1;
 
-        self.settle();
+        self.set_aside_blocked();
         Some((key, version))
     }
 
     /// Records that an in-flight firing waits for its next attempt.
     pub(super) fn pause(&mut self, actor: &ActorKey) {
-        self.change(actor, |line| {
+        self.update_line(actor, |line| {
             line.running = decrement(line.running);
             line.waiting += 1;
         });
@@ -179,7 +179,7 @@ impl FiringQueue {
     /// It does not wait for other firings of its actor, so more than `running_per_actor` may be in
     /// flight.
     pub(super) fn resume(&mut self, actor: &ActorKey) {
-        self.change(actor, |line| {
+        self.update_line(actor, |line| {
             line.waiting = decrement(line.waiting);
             line.running += 1;
         });
@@ -187,22 +187,22 @@ impl FiringQueue {
 
     /// Records the end of an in-flight firing.
     pub(super) fn end(&mut self, actor: &ActorKey) {
-        self.change(actor, |line| line.running = decrement(line.running));
+        self.update_line(actor, |line| line.running = decrement(line.running));
     }
 
     /// Records that a waiting firing was dropped.
     pub(super) fn drop_waiting(&mut self, actor: &ActorKey) {
-        self.change(actor, |line| line.waiting = decrement(line.waiting));
+        self.update_line(actor, |line| line.waiting = decrement(line.waiting));
     }
 
-    fn change(&mut self, actor: &ActorKey, change: impl FnOnce(&mut ActorLine)) {
+    fn update_line(&mut self, actor: &ActorKey, change: impl FnOnce(&mut ActorLine)) {
         change(
             self.lines
                 .get_mut(actor)
                 .expect("an actor with a pending firing has a line"),
         );
-        self.refresh(actor);
-        self.settle();
+        self.requeue_set_aside(actor);
+        self.set_aside_blocked();
     }
 
     /// Keeps only the reminders of the actors that `keeps` accepts.
@@ -215,7 +215,7 @@ impl FiringQueue {
             }
             line.is_needed()
         });
-        self.settle();
+        self.set_aside_blocked();
     }
 
     /// Removes the latest reminders until `keep` are left, and returns the last one of these: no
@@ -230,13 +230,13 @@ impl FiringQueue {
 
         let last = self.ready.last_key_value().map(|(last, _)| last.clone())?;
         self.lines.retain(|actor, line| {
-            let is_above = |(due, name): &ReminderPosition| {
+            let is_after_last = |(due, name): &ReminderPosition| {
                 (due, actor, name) > (&last.due, &last.id.actor, &last.id.name)
             };
             while let Some(latest) = line
                 .aside
                 .last_entry()
-                .filter(|latest| is_above(latest.key()))
+                .filter(|latest| is_after_last(latest.key()))
             {
                 let ((_, name), _) = latest.remove_entry();
                 self.due_times.remove(&ReminderId {
@@ -244,7 +244,10 @@ impl FiringQueue {
                     name,
                 });
             }
-            line.left_out_from = line.left_out_from.take().filter(|from| !is_above(from));
+            line.left_out_from = line
+                .left_out_from
+                .take()
+                .filter(|from| !is_after_last(from));
             line.is_needed()
         });
 
@@ -266,7 +269,7 @@ impl FiringQueue {
     ///
     /// Call this whenever a firing of the actor ends or waits, or one of its reminders is removed.
     /// So the queue always has enough reminders of the actor for the firings that it may begin.
-    fn refresh(&mut self, actor: &ActorKey) {
+    fn requeue_set_aside(&mut self, actor: &ActorKey) {
         let Entry::Occupied(mut entry) = self.lines.entry(actor.clone()) else {
             return;
         };
@@ -295,7 +298,7 @@ impl FiringQueue {
     }
 
     /// Removes reminders that cannot be taken from the front of the queue.
-    fn settle(&mut self) {
+    fn set_aside_blocked(&mut self) {
         while let Some(first) = self.ready.first_entry() {
             let Some(line) = self.lines.get_mut(&first.key().id.actor) else {
                 return;

@@ -80,15 +80,18 @@ impl DueTable {
         let ended = std::mem::take(&mut full.ended);
         full.since = now;
 
-        let mut types: BTreeMap<TypeName, usize> = BTreeMap::new();
+        let mut pending_by_type: BTreeMap<TypeName, usize> = BTreeMap::new();
         for id in self
             .pending
             .keys()
             .filter(|id| !self.slow.contains(&id.actor))
         {
-            *types.entry(type_name(&id.actor)).or_default() += 1;
+            *pending_by_type.entry(type_name(&id.actor)).or_default() += 1;
         }
-        let Some((slowest, pending)) = types.into_iter().max_by_key(|(_, pending)| *pending) else {
+        let Some((slowest, pending)) = pending_by_type
+            .into_iter()
+            .max_by_key(|(_, pending)| *pending)
+        else {
             return false;
         };
 

@@ -58,7 +58,7 @@ pub fn surviving_activations<'a>(
 ) -> BTreeMap<NodeId, Vec<&'a SealedActivation>> {
     let mut latest: BTreeMap<&ActorKey, (Activation, NodeId, &SealedActivation)> = BTreeMap::new();
     for (host, report) in sealed {
-        let ended = expired.left_behind.get(host).copied();
+        let last_ended = expired.left_behind.get(host).copied();
         for activation in &report.activations {
             if activation.token.epoch != former {
                 continue;
@@ -66,7 +66,7 @@ pub fn surviving_activations<'a>(
 
             let number = activation.token.activation;
             let known = latest.get(&activation.actor).map(|(known, ..)| *known);
-            if Some(number) > known.max(ended) {
+            if Some(number) > known.max(last_ended) {
                 latest.insert(&activation.actor, (number, *host, activation));
             }
         }

@@ -444,7 +444,7 @@ fn in_turn_during(change: OwnershipChange) -> (ActivationFence, TurnPass) {
     let mut fence = fence();
     let pass = go(fence.open(&cat(), opening(1, 1)));
     assert!(fence.may_send(&cat(), pass));
-    fence.succeed(P, 0, Epoch(2), change);
+    fence.seal_for_new_owner(P, 0, Epoch(2), change);
     (fence, pass)
 }
 
@@ -492,8 +492,8 @@ fn a_turn_is_over_after_an_unplanned_change_or_a_cut() {
     assert_eq!(writes_under(&mut fence), None);
 
     let (mut fence, _pass) = in_turn_during(OwnershipChange::Planned);
-    fence.succeed(P, 0, Epoch(3), OwnershipChange::Unplanned);
-    fence.succeed(P, 0, Epoch(2), OwnershipChange::Planned);
+    fence.seal_for_new_owner(P, 0, Epoch(3), OwnershipChange::Unplanned);
+    fence.seal_for_new_owner(P, 0, Epoch(2), OwnershipChange::Planned);
     assert_eq!(
         writes_under(&mut fence),
         None,
@@ -531,7 +531,7 @@ fn a_host_needs_the_leases_of_its_instances_and_all_leases_while_an_outdated_tur
     ));
     assert!(fence.may_send(&cat(), pass));
     assert_eq!(needs(&fence), [true, false]);
-    fence.succeed(P, 0, Epoch(2), OwnershipChange::Unplanned);
+    fence.seal_for_new_owner(P, 0, Epoch(2), OwnershipChange::Unplanned);
     assert_eq!(needs(&fence), [true, true]);
     fence.end_turn(&cat(), pass);
     assert_eq!(needs(&fence), [true, false]);

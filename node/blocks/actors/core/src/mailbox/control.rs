@@ -86,9 +86,9 @@ impl Mailboxes {
         }
 
         let mut deactivations = self.expire_passed_over(now, max, &mut permit_for);
-        let mut passed = 0;
+        let mut passed_over_count = 0;
         while deactivations.len() < max
-            && passed < MAX_PASSED_OVER
+            && passed_over_count < MAX_PASSED_OVER
             && let Some(slot) = self.idle.pop(now)
         {
             let state = &self.slots[slot];
@@ -107,7 +107,7 @@ impl Mailboxes {
                     .entry(state.actor.actor_type.clone())
                     .or_default()
                     .insert(slot);
-                passed += 1;
+                passed_over_count += 1;
             }
         }
         deactivations
@@ -162,12 +162,15 @@ impl Mailboxes {
         (from, max): (usize, usize),
         selects: impl Fn(&ActorKey, Option<NodeId>) -> bool,
     ) -> (Vec<(Arc<str>, usize)>, Option<usize>) {
-        let until = from.saturating_add(max).min(self.slots.end());
+        let until = from.saturating_add(max).min(self.slots.slot_bound());
         let found = (from..until).filter_map(|index| {
             let slot = self.slots.get(index)?;
             selects(&slot.actor, slot.life?.host).then(|| (slot.actor.actor_type.clone(), index))
         });
-        (found.collect(), (until < self.slots.end()).then_some(until))
+        (
+            found.collect(),
+            (until < self.slots.slot_bound()).then_some(until),
+        )
     }
 
     /// Ends the activation of one actor: at once, or after its running turn. Does nothing if the
@@ -197,7 +200,7 @@ impl Mailboxes {
         (from, max): (usize, usize),
         selects: impl Fn(&ActorKey, Option<NodeId>) -> bool,
     ) -> (Option<DeactivationTurn>, Option<usize>) {
-        let end = self.slots.end();
+        let end = self.slots.slot_bound();
         for index in from..from.saturating_add(max).min(end) {
             let state = self.slots.get(index);
             if !state.is_some_and(|slot| {
@@ -231,7 +234,7 @@ impl Mailboxes {
     /// million would cost too much. This is LRU by sampling, with a hand that goes round the table
     /// as in the CLOCK algorithm.
     pub fn evict_one(&mut self, now: Instant, host: NodeId) -> Option<DeactivationTurn> {
-        let end = self.slots.end();
+        let end = self.slots.slot_bound();
         let sample = (0..end.min(EVICTION_SAMPLE)).map(|step| (self.clock_hand + step) % end);
         let at_rest = sample.filter_map(|index| {
             let slot = self.slots.get(index).filter(|slot| slot.is_at_rest())?;
@@ -252,7 +255,7 @@ impl Mailboxes {
         from: usize,
         max: usize,
     ) -> (Vec<(ActorKey, NodeId)>, Option<usize>) {
-        let until = from.saturating_add(max).min(self.slots.end());
+        let until = from.saturating_add(max).min(self.slots.slot_bound());
         let actor_and_host = |slot: &MailboxSlot| {
             let life = slot.life.filter(|_| slot.is_at_rest())?;
             Some((slot.actor.clone(), life.host?))
@@ -260,7 +263,7 @@ impl Mailboxes {
         let found = (from..until)
             .filter_map(|index| self.slots.get(index).and_then(actor_and_host))
             .collect();
-        (found, (until < self.slots.end()).then_some(until))
+        (found, (until < self.slots.slot_bound()).then_some(until))
     }
 
     /// Ends the activation of an actor at rest. Returns `None` if it is not at rest, or not active.
@@ -324,7 +327,7 @@ impl Mailboxes {
             && let Some(slot) = self
                 .slots
                 .find(actor)
-                .filter(|slot| self.slots[*slot].is_open())
+                .filter(|slot| self.slots[*slot].may_begin_turn())
             && let Some(group) = self.slots[slot]
                 .work
                 .allocated()

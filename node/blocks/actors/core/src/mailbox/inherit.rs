@@ -57,7 +57,7 @@ impl Mailboxes {
                 return Err(TurnRefusal::TurnRunning);
             }
             state.config = entry.config;
-            self.begin(now, slot, entry.kind, entry.chain.cloned());
+            self.begin_turn(now, slot, entry.kind, entry.chain.cloned());
         }
 
         let life = self.slots[slot]

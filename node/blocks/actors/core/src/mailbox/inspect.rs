@@ -174,13 +174,13 @@ impl Mailboxes {
 
     /// Every entry of every running turn.
     pub fn running(&self) -> impl Iterator<Item = RunningEntry> + '_ {
-        self.slots.iter().flat_map(|(number, slot)| {
+        self.slots.iter().flat_map(|(index, slot)| {
             let turn = slot.work.holder.as_ref().zip(slot.life);
             turn.into_iter().flat_map(move |(holder, life)| {
                 holder.entries.iter().map(move |entry| RunningEntry {
                     actor: slot.actor.clone(),
                     turn: TurnId {
-                        slot: number,
+                        slot: index,
                         serial: entry.serial,
                     },
                     call: entry.call,
@@ -216,12 +216,15 @@ impl Mailboxes {
         (from, max): (usize, usize),
         filter: impl Fn(&ActorKey) -> bool,
     ) -> (Vec<(usize, ActivationSummary)>, Option<usize>) {
-        let until = from.saturating_add(max).min(self.slots.end());
+        let until = from.saturating_add(max).min(self.slots.slot_bound());
         let found = (from..until).filter_map(|index| {
             let slot = self.slots.get(index).filter(|slot| filter(&slot.actor))?;
             Some((index, summary(slot)?))
         });
-        (found.collect(), (until < self.slots.end()).then_some(until))
+        (
+            found.collect(),
+            (until < self.slots.slot_bound()).then_some(until),
+        )
     }
 }
 

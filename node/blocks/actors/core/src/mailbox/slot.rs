@@ -92,13 +92,13 @@ impl MailboxSlot {
     }
 
     /// Whether no turn runs, and nothing forbids the next one.
-    pub(super) fn is_open(&self) -> bool {
+    pub(super) fn may_begin_turn(&self) -> bool {
         self.work.holder.is_none() && self.work.unresolved == 0 && self.work.hold.is_none()
     }
 
     /// Whether the actor has no turn, waiting call, unresolved write or hold.
     pub(super) fn is_at_rest(&self) -> bool {
-        self.is_open() && self.work.queue.is_empty()
+        self.may_begin_turn() && self.work.queue.is_empty()
     }
 
     /// Whether at most a deactivation runs and nothing waits, so the next turn opens another
@@ -110,10 +110,10 @@ impl MailboxSlot {
             unresolved,
             hold,
         } = &*self.work;
-        let ending = holder
+        let is_free_or_deactivating = holder
             .as_ref()
             .is_none_or(|holder| holder.kind == TurnKind::Deactivate);
-        ending && *unresolved == 0 && hold.is_none() && queue.is_empty()
+        is_free_or_deactivating && *unresolved == 0 && hold.is_none() && queue.is_empty()
     }
 
     /// When the activation becomes idle if no other turn starts.

@@ -39,7 +39,7 @@ fn stepped(
     let next = schedule
         .next(step.due, step.number)
         .map(|next| (next.as_micros() - REGISTERED.as_micros()) / SECOND);
-    (step.number, step.missed, step.is_delivered, next)
+    (step.number, step.missed, step.should_deliver, next)
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn the_latest_firing_is_the_one_at_which_all_would_arrive() {
             due,
             number,
             missed: number - 1,
-            is_delivered: true,
+            should_deliver: true,
         };
         assert_eq!(
             MissedFirings::Latest.step(&schedule, first(&schedule), at(now)),
@@ -181,7 +181,7 @@ fn none_leaves_out_only_what_is_late() {
     assert!(
         MissedFirings::None
             .step(&schedule, retry, at(60))
-            .is_delivered,
+            .should_deliver,
         "the failure policy decides on retries"
     );
 }

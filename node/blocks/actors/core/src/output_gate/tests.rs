@@ -171,7 +171,7 @@ proptest! {
                     if let Ok(held) = gate.hold(None, batch(&[(key, value)])) {
                         prop_assert!(!is_closed);
                         seen.insert(key, value);
-                        ended = (held != HeldWrite::InTurn).then(|| gate.latest());
+                        ended = (held != HeldWrite::InTurn).then(|| gate.latest_commit());
                     }
                 }
                 20..27 => ended = gate.is_in_turn().then(|| gate.keep_turn()),

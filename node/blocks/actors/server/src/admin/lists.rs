@@ -35,7 +35,7 @@ const MAX_DROPPED_PER_PAGE: usize = 1_000;
 /// The cursor is invalid, or a partition cannot be read.
 pub async fn actors(admin: &ActorAdmin, request: ListActors) -> Result<StoredActorPage, ApiError> {
     let after = decode_cursor::<3>(request.after.as_deref())?
-        .map(|[kind, id, namespace]| ActorKey::new(namespace, kind, id));
+        .map(|[actor_type, id, namespace]| ActorKey::new(namespace, actor_type, id));
     let (rows, next) = actors_after(admin, &request, after)
         .await
         .map_err(read_failed)?;
@@ -58,11 +58,11 @@ async fn actors_after(
     after: Option<ActorKey>,
 ) -> Result<(Vec<ActorRow>, Option<ActorKey>), Error> {
     let limit = request.limit.0;
-    let only = request.namespace.as_deref();
-    let mut next = match only {
-        Some(only) => after
-            .filter(|after| *after.namespace == *only)
-            .or_else(|| Some(ActorKey::new(only, "", ""))),
+    let only_namespace = request.namespace.as_deref();
+    let mut next = match only_namespace {
+        Some(only_namespace) => after
+            .filter(|after| *after.namespace == *only_namespace)
+            .or_else(|| Some(ActorKey::new(only_namespace, "", ""))),
         None if after.is_some() => after,
         None => next_namespace(admin, before_actor("", "", "")).await?,
     };
@@ -89,7 +89,7 @@ async fn actors_after(
 
         let last = found.last().filter(|_| more).map(|row| row.actor.clone());
         rows.extend(found);
-        if last.is_some() || only.is_some() {
+        if last.is_some() || only_namespace.is_some() {
             return Ok((rows, last));
         }
         next = next_namespace(admin, namespace_end).await?;
@@ -128,7 +128,7 @@ pub async fn reminders(
     let is_first_page = after.is_none();
     let actor_type = request.actor_type.as_deref();
     let id = request.id.as_deref();
-    let only = request.namespace.as_deref();
+    let only_namespace = request.namespace.as_deref();
 
     let evaluate_in = |namespace: &str, actor: &ActorKey, name: &str| {
         let rows = ActorRows {
@@ -138,7 +138,10 @@ pub async fn reminders(
         };
         evaluate_from_start(&rows, actor, name)
     };
-    let filter = NamespaceRows { only, evaluate_in };
+    let filter = NamespaceRows {
+        only: only_namespace,
+        evaluate_in,
+    };
     let position = |(actor, name, _): &ReminderRow| (actor.clone(), name.clone());
     let read = |after, limit| admin.actors.scan_reminders(Some(after), limit);
 
@@ -157,7 +160,7 @@ pub async fn reminders(
     if is_first_page {
         let matches_filter = |firing: &DroppedFiring| {
             ActorRows {
-                namespace: only.unwrap_or(&*firing.actor.namespace),
+                namespace: only_namespace.unwrap_or(&*firing.actor.namespace),
                 actor_type,
                 id,
             }

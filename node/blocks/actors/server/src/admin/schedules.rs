@@ -69,14 +69,14 @@ pub async fn firings(admin: &ActorAdmin, request: ListFirings) -> Result<Schedul
     let after = decode_time_cursor(after.as_deref())?;
     let is_filtered =
         filter.namespace.is_some() || filter.actor_type.is_some() || filter.id.is_some();
-    let visited = if is_filtered {
+    let scan_limit = if is_filtered {
         MAX_FIRINGS_VISITED
     } else {
         limit
     };
     let GatheredRows { rows, more } = admin
         .actors
-        .scan_due(after, visited)
+        .scan_due(after, scan_limit)
         .await
         .map_err(read_failed)?;
 
@@ -104,10 +104,10 @@ pub async fn firings(admin: &ActorAdmin, request: ListFirings) -> Result<Schedul
 pub async fn jobs(admin: &ActorAdmin, request: ListJobs) -> Result<SchedulePage, ApiError> {
     let job_type = request.app.as_deref().map(job::actor_type_for);
     let evaluate_in = |namespace: &str, actor: &ActorKey, name: &str| match job_type.as_deref() {
-        Some(kind) => evaluate_from_start(
+        Some(job_type) => evaluate_from_start(
             &ActorRows {
                 namespace,
-                actor_type: Some(kind),
+                actor_type: Some(job_type),
                 id: None,
             },
             actor,
@@ -134,11 +134,11 @@ pub async fn jobs(admin: &ActorAdmin, request: ListJobs) -> Result<SchedulePage,
 
 /// Matches the rows of all jobs. Their types begin with the same text, so they are adjacent.
 fn evaluate_job(namespace: &str, actor: &ActorKey) -> FilterVerdict {
-    let first = job::actor_type_for("");
+    let type_prefix = job::actor_type_for("");
     match job::parse_app_id(&actor.actor_type) {
         Some(_) => FilterVerdict::Match,
-        None if *actor.actor_type < *first => {
-            FilterVerdict::SkipTo(before_actor(namespace, &first, ""))
+        None if *actor.actor_type < *type_prefix => {
+            FilterVerdict::SkipTo(before_actor(namespace, &type_prefix, ""))
         }
         None => FilterVerdict::Stop,
     }
@@ -279,7 +279,7 @@ async fn fire_again(admin: &ActorAdmin, firing: DroppedFiring) -> Result<(), Str
         due,
         number: occurrence,
         missed: 0,
-        is_delivered: true,
+        should_deliver: true,
     });
     fire_one(
         admin,
@@ -362,13 +362,13 @@ fn encode_time_cursor(DueCursor { due, actor, name }: &DueCursor) -> String {
 }
 
 fn decode_time_cursor(after: Option<&str>) -> Result<Option<DueCursor>, ApiError> {
-    let Some([micros, namespace, kind, id, name]) = decode_cursor::<5>(after)? else {
+    let Some([micros, namespace, actor_type, id, name]) = decode_cursor::<5>(after)? else {
         return Ok(None);
     };
     let micros = micros.parse().map_err(|_| invalid_cursor())?;
     Ok(Some(DueCursor {
         due: Timestamp::from_micros(micros),
-        actor: ActorKey::new(namespace, kind, id),
+        actor: ActorKey::new(namespace, actor_type, id),
         name,
     }))
 }

@@ -42,51 +42,57 @@ use crate::WriteSource;
 /// Calls the handler of a unary method.
 pub async fn handle(api: &ActorApi, rpc: ActorRpc, call: UnaryCall<'_>) -> Response<Body> {
     let UnaryCall { head, message, .. } = call;
-    let limit = api.node.config.http.max_body;
+    let max_body = api.node.config.http.max_body;
     let source = || operations::write_source(&head.headers, &head.extensions);
 
     match rpc {
         ActorRpc::InvokeActor => {
-            unary::handle(limit, message, |request| {
+            unary::handle(max_body, message, |request| {
                 invoke(api, &head.headers, request)
             })
             .await
         }
         ActorRpc::GetActorState => {
-            unary::handle(limit, message, |request| get_state(api, request)).await
+            unary::handle(max_body, message, |request| get_state(api, request)).await
         }
         ActorRpc::ExecuteActorStateTransaction => {
-            unary::handle(limit, message, |request| save_state(api, source(), request)).await
+            unary::handle(max_body, message, |request| {
+                save_state(api, source(), request)
+            })
+            .await
         }
         ActorRpc::RegisterActorReminder => {
-            unary::handle(limit, message, |request| {
+            unary::handle(max_body, message, |request| {
                 put_reminder(api, source(), request)
             })
             .await
         }
         ActorRpc::UnregisterActorReminder => {
-            unary::handle(limit, message, |request| {
+            unary::handle(max_body, message, |request| {
                 delete_reminder(api, source(), request)
             })
             .await
         }
         ActorRpc::UnregisterActorRemindersByType => {
-            unary::handle(limit, message, |request| {
+            unary::handle(max_body, message, |request| {
                 delete_reminders(api, source(), request)
             })
             .await
         }
         ActorRpc::GetActorReminder => {
-            unary::handle(limit, message, |request| get_reminder(api, request)).await
+            unary::handle(max_body, message, |request| get_reminder(api, request)).await
         }
         ActorRpc::ListActorReminders => {
-            unary::handle(limit, message, |request| list_reminders(api, request)).await
+            unary::handle(max_body, message, |request| list_reminders(api, request)).await
         }
         ActorRpc::RegisterActorTimer => {
-            unary::handle(limit, message, |request| put_timer(api, source(), request)).await
+            unary::handle(max_body, message, |request| {
+                put_timer(api, source(), request)
+            })
+            .await
         }
         ActorRpc::UnregisterActorTimer => {
-            unary::handle(limit, message, |request| {
+            unary::handle(max_body, message, |request| {
                 delete_timer(api, source(), request)
             })
             .await

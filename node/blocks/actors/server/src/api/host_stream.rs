@@ -9,7 +9,7 @@ use std::time::Duration;
 use callboard_app::ChannelLimits;
 use callboard_base::tasks::TaskKind;
 use callboard_dapr::actor_config::{self, HostedTypes};
-use callboard_handler::large_requests::API_USER;
+use callboard_handler::large_requests::API_COMPUTE_USER;
 use callboard_handler::{NodePhase, streams, unary};
 use callboard_http::body::Body;
 use callboard_http::grpc::frame::GrpcMessages;
@@ -45,7 +45,9 @@ pub async fn subscribe(api: &ActorApi, body: Body) -> Response<Body> {
     let mut messages = GrpcMessages::new(body, ChannelLimits::from_config(&api.node.config).body);
     let pool = api.node.tasks.compute();
     let first =
-        match streams::first_message(&api.node, messages.next::<FromApp>(pool, API_USER)).await {
+        match streams::first_message(&api.node, messages.next::<FromApp>(pool, API_COMPUTE_USER))
+            .await
+        {
             Ok(first) => first.and_then(|first| first.request_type),
             Err(status) => return unary::status_response(status),
         };
@@ -57,7 +59,7 @@ pub async fn subscribe(api: &ActorApi, body: Body) -> Response<Body> {
     };
 
     let parsed = pool
-        .run(API_USER, 0, move |_| {
+        .run(API_COMPUTE_USER, 0, move |_| {
             (parse_hosted_types(&initial), initial.entities)
         })
         .await;
@@ -130,7 +132,7 @@ fn parse_hosted_types(initial: &Initial) -> Result<HostedTypes, actor_config::Er
         document.insert("drainRebalancedActors".to_owned(), drain.into());
     }
 
-    let blocks = initial.entities_config.iter().map(|config| {
+    let entity_configs = initial.entities_config.iter().map(|config| {
         let idle = config.actor_idle_timeout;
         let drain = config.drain_ongoing_call_timeout;
         Value::Object(settings_json(
@@ -140,7 +142,7 @@ fn parse_hosted_types(initial: &Initial) -> Result<HostedTypes, actor_config::Er
             config.reentrancy.as_ref(),
         ))
     });
-    document.insert("entitiesConfig".to_owned(), blocks.collect());
+    document.insert("entitiesConfig".to_owned(), entity_configs.collect());
 
     actor_config::parse(Value::Object(document).to_string().as_bytes())
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use callboard_actors_core::mailbox::MailboxCounts;
-use callboard_telemetry::metrics::{computed, computed_by};
+use callboard_telemetry::metrics::{computed, computed_with_labels};
 use prometheus::proto::MetricFamily;
 use prometheus::proto::MetricType::GAUGE;
 
@@ -61,7 +61,7 @@ fn actor_type_metrics(actors: &Actors, waiting: BTreeMap<Arc<str>, usize>) -> [M
         let counts = counts
             .into_iter()
             .map(|(actor_type, count)| ([("actor_type", actor_type.to_string())], count as f64));
-        computed_by(GAUGE, name, help, counts)
+        computed_with_labels(GAUGE, name, help, counts)
     };
     let hosted = actors
         .active_counts()
@@ -82,7 +82,7 @@ fn actor_type_metrics(actors: &Actors, waiting: BTreeMap<Arc<str>, usize>) -> [M
         by_type(
             "dapr_runtime_actor_timers",
             "Timers of the actors in this node's app.",
-            actors.timers(),
+            actors.timer_counts(),
         ),
     ]
 }

@@ -309,21 +309,21 @@ fn match_actor(method: &Method, rest: &str) -> Result<Option<ActorRoute>, RouteE
         actor_type: Arc::from(unescape("actorType", actor_type)?),
         actor_id: Arc::from(unescape("actorId", actor_id)?),
     };
-    let owned = |parameter, segment| unescape(parameter, segment).map(Cow::into_owned);
+    let decode = |parameter, segment| unescape(parameter, segment).map(Cow::into_owned);
     Ok(Some(match part {
         ActorPart::Actor => ActorRoute::DeleteActor { actor },
         ActorPart::Method(name) => ActorRoute::Method {
             actor,
-            method: owned("method", name)?,
+            method: decode("method", name)?,
         },
         ActorPart::State => ActorRoute::SaveState { actor },
         ActorPart::StateKey(key) => ActorRoute::GetState {
             actor,
-            key: owned("key", key)?,
+            key: decode("key", key)?,
         },
         ActorPart::Reminders => ActorRoute::ListReminders { actor },
         ActorPart::Reminder(name) => {
-            let name = owned("name", name)?;
+            let name = decode("name", name)?;
             match verb {
                 RouteVerb::Get => ActorRoute::GetReminder { actor, name },
                 RouteVerb::Write => ActorRoute::PutReminder { actor, name },
@@ -332,7 +332,7 @@ fn match_actor(method: &Method, rest: &str) -> Result<Option<ActorRoute>, RouteE
             }
         }
         ActorPart::Timer(name) => {
-            let name = owned("name", name)?;
+            let name = decode("name", name)?;
             match verb {
                 RouteVerb::Write => ActorRoute::PutTimer { actor, name },
                 RouteVerb::Delete => ActorRoute::DeleteTimer { actor, name },

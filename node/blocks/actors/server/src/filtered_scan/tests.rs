@@ -15,7 +15,7 @@ const ROW_BYTES: usize = 100;
 struct BareRow(ScanPosition);
 
 impl ListedRow for BareRow {
-    fn take(_rows: ScanRows) -> Option<Vec<Self>> {
+    fn from_scan_rows(_rows: ScanRows) -> Option<Vec<Self>> {
         None
     }
 

@@ -123,7 +123,7 @@ impl ActivationJournal {
             let mut rewrite = JournalRewrite::default();
             files.apply(JournalStep::Begin)?;
             while rewrite.slot < fence.slots() {
-                files.apply(rewrite.copy(&fence))?;
+                files.apply(rewrite.copy_next_slots(&fence))?;
             }
             files.apply(JournalStep::Finish)?;
             lines = rewrite.lines;
@@ -197,7 +197,7 @@ impl ActivationJournal {
         };
 
         // The copy comes first, because the fence may still have the actor that the line removes.
-        steps.extend([rewrite.copy(fence), JournalStep::Append(line)]);
+        steps.extend([rewrite.copy_next_slots(fence), JournalStep::Append(line)]);
         rewrite.lines += 1;
         if rewrite.slot >= fence.slots() {
             steps.push(JournalStep::Finish);
@@ -208,7 +208,7 @@ impl ActivationJournal {
 }
 
 impl JournalRewrite {
-    fn copy(&mut self, fence: &ActivationFence) -> JournalStep {
+    fn copy_next_slots(&mut self, fence: &ActivationFence) -> JournalStep {
         let mut text = Vec::new();
         for actor in fence.opened_in(self.slot..self.slot + SLOTS_PER_STEP) {
             push_line(&mut text, b'+', actor);
@@ -329,7 +329,7 @@ fn replay(path: &Path, text: &[u8], fence: &mut ActivationFence) -> JournalRepla
 /// Reads a line. Namespaces and types are few, so the actor shares them with the `last` one if they
 /// are equal.
 fn parse_line(text: &[u8], last: &ActorKey) -> Option<(char, ActorKey)> {
-    let text = checksum::open(std::str::from_utf8(text).ok()?).ok()?;
+    let text = checksum::unseal(std::str::from_utf8(text).ok()?).ok()?;
     let (sign, parts) = text.split_at_checked(1)?;
     let sign = sign
         .chars()

@@ -229,8 +229,8 @@ impl ActorHost {
     }
 
     /// Whether the app runs a turn of the actor, even one that was cut off, or its deactivation.
-    pub(crate) fn has_turn(&self, actor: &ActorKey) -> bool {
-        self.table().fence.has_turn(actor)
+    pub(crate) fn is_in_turn_or_removal(&self, actor: &ActorKey) -> bool {
+        self.table().fence.is_in_turn_or_removal(actor)
     }
 
     /// Whether the app runs a turn of the actor, even one that was cut off. A deactivation does not
@@ -246,14 +246,14 @@ impl ActorHost {
 
     /// The number of the actor's instance in the app. Each new instance of the actor gets another
     /// one.
-    pub(crate) fn instance(&self, actor: &ActorKey) -> Option<u64> {
+    pub(crate) fn instance_number(&self, actor: &ActorKey) -> Option<u64> {
         self.table().fence.instance_number(actor)
     }
 
     /// Whether the actor's instance is from before the start of this process. Such an instance has
     /// the number 0.
-    pub(crate) fn is_inherited(&self, actor: &ActorKey) -> bool {
-        self.instance(actor) == Some(0)
+    pub(crate) fn is_leftover(&self, actor: &ActorKey) -> bool {
+        self.instance_number(actor) == Some(0)
     }
 
     /// Returns the token and number for the next write of the actor's instance, and the number of
@@ -320,7 +320,7 @@ impl ActorHost {
             );
         }
 
-        let mut report = table.fence.succeed(
+        let mut report = table.fence.seal_for_new_owner(
             seal.partition,
             seal.recovery_generation,
             seal.epoch,

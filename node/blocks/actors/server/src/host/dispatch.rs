@@ -73,7 +73,7 @@ impl ActorHost {
         let has_closed_header = turn
             .call
             .headers
-            .remove_rare(&internal_headers::CLOSED)
+            .remove_rare(&internal_headers::EVENT_METHODS_DENIED)
             .is_some();
         if has_closed_header
             && let Some(refusal) = Box::pin(
@@ -111,7 +111,7 @@ impl ActorHost {
         if turn
             .tick
             .as_ref()
-            .is_some_and(|tick| !self.timer_exists(actor, tick))
+            .is_some_and(|tick| !self.accept_tick(actor, tick))
         {
             in_flight.finish(RequestDelivery::NotSent);
             self.inner.counters.record_dropped_tick(&actor.actor_type);
@@ -208,7 +208,7 @@ impl ActorHost {
 
     /// Whether the timer of a tick still exists. The timer may be on the node that hosted the actor
     /// before, and the actor may have created it again here.
-    fn timer_exists(&self, actor: &ActorKey, tick: &TickRef) -> bool {
+    fn accept_tick(&self, actor: &ActorKey, tick: &TickRef) -> bool {
         let timers = &self.inner.timers;
         match tick.node == self.inner.node {
             true => timers.is_current(actor, &tick.name, tick.instance, tick.occurrence),
@@ -306,17 +306,17 @@ impl InFlightTurn {
             .has_rare(&OCCURRENCE)
             .then(|| (instances.view.borrow().clone(), instances.view.clone()));
 
-        let may_send = || {
+        let fence_allows = || {
             self.pass
                 .is_some_and(|pass| instances.table().fence.may_send(&self.actor, pass))
         };
         // Remember whether the request was refused because the owner lease had expired. The
         // activation is then still valid.
         let lapsed = AtomicBool::new(false);
-        let gate = || {
+        let may_send = || {
             let permits = permitted();
             lapsed.store(!permits, Ordering::Relaxed);
-            permits && may_send()
+            permits && fence_allows()
         };
 
         let commits = if self.is_gated {
@@ -329,7 +329,7 @@ impl InFlightTurn {
             .begin(&self.actor, record.context, commits);
         let timed_result = tokio::time::timeout(
             instances.turn_limit,
-            instances.app.call_if(call.into_request(), &gate),
+            instances.app.call_gated(call.into_request(), &may_send),
         )
         .await;
         let result = timed_result.unwrap_or_else(|_elapsed| {
@@ -399,7 +399,7 @@ impl InFlightTurn {
         {
             table.record_removed(&self.actor);
         }
-        let watched = table.is_watched_end(&self.actor, progress);
+        let watched = table.take_quiet_watch(&self.actor, progress);
         drop(table);
 
         if progress == RemovalProgress::Gone {

@@ -44,11 +44,11 @@ const FAILED: u8 = 16;
 /// The content of the file that an earlier process has left.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RecordedHandlers {
-    /// The file is valid. The state of a handler is `Running` if it may still run. `written`: the
+    /// The file is valid. The state of a handler is `Running` if it may still run. `last_written`: the
     /// time since boot of the last change.
     Listed {
         handlers: Vec<AppHandler>,
-        written: Duration,
+        last_written: Duration,
     },
     /// The machine has restarted since.
     FromEarlierBoot,
@@ -188,7 +188,7 @@ fn finish_record(mut bytes: Vec<u8>) -> Vec<u8> {
 
 /// Decodes the file. Returns `None` if it is corrupt or too short.
 fn decode(bytes: &[u8]) -> Option<RecordedHandlers> {
-    let mut records = bytes.chunks_exact(RECORD_BYTES).map(checksum::open_bytes);
+    let mut records = bytes.chunks_exact(RECORD_BYTES).map(checksum::unseal_bytes);
     let mut header = records.next()??.strip_prefix(&[VERSION])?;
     let slots = header.get_u64();
     if !header.starts_with(&boot_id()) {
@@ -196,13 +196,16 @@ fn decode(bytes: &[u8]) -> Option<RecordedHandlers> {
     }
 
     let mut handlers = Vec::new();
-    let mut written = Duration::ZERO;
+    let mut last_written = Duration::ZERO;
     for _ in 0..slots {
         let mut record = records.next()??;
-        written = written.max(Duration::from_millis(record.get_u64()));
+        last_written = last_written.max(Duration::from_millis(record.get_u64()));
         handlers.extend(decode_handler(record));
     }
-    Some(RecordedHandlers::Listed { handlers, written })
+    Some(RecordedHandlers::Listed {
+        handlers,
+        last_written,
+    })
 }
 
 /// Decodes one record. Returns `None` if the slot is free.

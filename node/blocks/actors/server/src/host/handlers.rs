@@ -270,7 +270,7 @@ impl RunningHandler<'_> {
 impl Drop for RunningHandler<'_> {
     fn drop(&mut self) {
         let handlers = self.handlers;
-        let timeout = || {
+        let orphan_deadline = || {
             let now = handlers.now();
             AppMoment {
                 time: now.time.saturating_add(handlers.orphan_timeout),
@@ -288,9 +288,9 @@ impl Drop for RunningHandler<'_> {
             HandlerEnd::Failed => HandlerState::Failed,
             HandlerEnd::Disconnected => HandlerState::Disconnected(AppMoment {
                 process: self.process,
-                ..timeout()
+                ..orphan_deadline()
             }),
-            HandlerEnd::Abandoned => HandlerState::Orphan(timeout()),
+            HandlerEnd::Abandoned => HandlerState::Orphan(orphan_deadline()),
         };
         handlers.change(|list| list.table.set_state(self.slot, state));
     }

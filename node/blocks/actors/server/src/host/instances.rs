@@ -242,8 +242,8 @@ impl HostTable {
 
     /// Whether the actor's last turn has ended and a task waits for that. If so, the watch is
     /// removed.
-    pub fn is_watched_end(&mut self, actor: &ActorKey, in_flight: RemovalProgress) -> bool {
-        match in_flight {
+    pub fn take_quiet_watch(&mut self, actor: &ActorKey, progress: RemovalProgress) -> bool {
+        match progress {
             RemovalProgress::Running(_) => false,
             RemovalProgress::Quiet | RemovalProgress::Gone => {
                 // `remove` hashes the key even if the set is empty.

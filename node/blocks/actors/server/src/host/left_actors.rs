@@ -112,9 +112,10 @@ fn has_app_ended(recorded: &RecordedHandlers, app: Option<&AppConfig>) -> bool {
         return false;
     };
     match recorded {
-        RecordedHandlers::Listed { written, .. } => {
-            port_holder::listener_started(address).is_some_and(|started| *written < started)
-        }
+        RecordedHandlers::Listed {
+            last_written: written,
+            ..
+        } => port_holder::listener_started(address).is_some_and(|started| *written < started),
         RecordedHandlers::FromEarlierBoot => true,
         RecordedHandlers::Missing | RecordedHandlers::Corrupt => false,
     }

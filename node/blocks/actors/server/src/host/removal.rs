@@ -331,7 +331,7 @@ impl InstanceRemover {
     pub(super) async fn remove_doubtful(self: Arc<Self>) {
         let removing = async {
             let mut rounds = FuturesUnordered::new();
-            let mut in_round = BTreeSet::<Arc<str>>::new();
+            let mut types_in_round = BTreeSet::<Arc<str>>::new();
             loop {
                 let mut tick = std::pin::pin!(clock::next_beat(REMOVAL_INTERVAL));
                 loop {
@@ -339,15 +339,15 @@ impl InstanceRemover {
                         biased;
                         () = &mut tick => break,
                         Some(actor_type) = rounds.next() => {
-                            in_round.remove::<Arc<str>>(&actor_type);
+                            types_in_round.remove::<Arc<str>>(&actor_type);
                         }
                     }
                 }
 
                 self.instances.table().expire_adoptions(clock::monotonic());
                 if self.instances.view.borrow().healthy {
-                    for (actor_type, sealed) in self.sealed_by_type(&in_round) {
-                        in_round.insert(actor_type.clone());
+                    for (actor_type, sealed) in self.sealed_by_type(&types_in_round) {
+                        types_in_round.insert(actor_type.clone());
                         rounds.push(self.run_round(actor_type, sealed));
                     }
                 }
@@ -371,11 +371,11 @@ impl InstanceRemover {
 
     /// Tries once to remove each doubtful instance.
     async fn remove_sealed(self: &Arc<Self>) {
-        let mut types = Vec::new();
+        let mut removals = Vec::new();
         for sealed in self.sealed_by_type(&BTreeSet::new()).into_values() {
-            types.push(self.remove_each(sealed));
+            removals.push(self.remove_each(sealed));
         }
-        join_all(types).await;
+        join_all(removals).await;
     }
 
     /// The doubtful instances that the app can be asked to end, except those of the types in
@@ -383,7 +383,7 @@ impl InstanceRemover {
     fn sealed_by_type(&self, except: &BTreeSet<Arc<str>>) -> BTreeMap<Arc<str>, Vec<ActorKey>> {
         let app = &self.instances.app;
         let is_removable = |actor: &ActorKey| {
-            !except.contains(&actor.actor_type) && app.can_end(&actor.actor_type)
+            !except.contains(&actor.actor_type) && app.can_deactivate(&actor.actor_type)
         };
         let sealed = self
             .instances

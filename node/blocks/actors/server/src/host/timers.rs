@@ -87,11 +87,11 @@ impl HostTimers {
     /// Deletes a timer, even if another node has it. A tick that already runs continues.
     pub fn delete(&self, actor: &ActorKey, name: &str) {
         self.inner.deleted.lock().record(actor, name, clock::wall());
-        self.remove(actor, name);
+        self.remove_local(actor, name);
     }
 
     /// Removes a timer of this node.
-    pub fn remove(&self, actor: &ActorKey, name: &str) {
+    pub fn remove_local(&self, actor: &ActorKey, name: &str) {
         self.inner.table.lock().remove(actor, name);
     }
 

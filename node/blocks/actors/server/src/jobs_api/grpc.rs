@@ -25,17 +25,17 @@ use crate::api::decode_failure_policy;
 
 /// Calls the handler of a method.
 pub async fn handle(api: &JobApi, rpc: JobRpc, message: Bytes) -> Response<Body> {
-    let limit = api.node.config.http.max_body;
+    let max_body = api.node.config.http.max_body;
     match rpc {
         JobRpc::ScheduleJob => {
-            unary::handle(limit, message, |request| schedule(api, request)).await
+            unary::handle(max_body, message, |request| schedule(api, request)).await
         }
-        JobRpc::GetJob => unary::handle(limit, message, |request| get(api, request)).await,
-        JobRpc::DeleteJob => unary::handle(limit, message, |request| delete(api, request)).await,
+        JobRpc::GetJob => unary::handle(max_body, message, |request| get(api, request)).await,
+        JobRpc::DeleteJob => unary::handle(max_body, message, |request| delete(api, request)).await,
         JobRpc::DeleteJobsByPrefix => {
-            unary::handle(limit, message, |request| delete_by_prefix(api, request)).await
+            unary::handle(max_body, message, |request| delete_by_prefix(api, request)).await
         }
-        JobRpc::ListJobs => unary::handle(limit, message, |request| list(api, request)).await,
+        JobRpc::ListJobs => unary::handle(max_body, message, |request| list(api, request)).await,
     }
 }
 

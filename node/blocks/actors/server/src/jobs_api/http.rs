@@ -29,10 +29,10 @@ async fn try_handle(api: &JobApi, route: JobRoute, body: Body) -> Result<Respons
                 body.map_err(|error| ApiError::from_body_error(error, ApiError::malformed))?;
             let JobBody {
                 request,
-                name: other_name,
+                name: name_in_body,
                 data,
             } = JobBody::from_json(&body).map_err(ApiError::malformed)?;
-            if other_name.is_some() {
+            if name_in_body.is_some() {
                 let message = "Set the job name in the url only".to_owned();
                 return Err(operations::job_error(api, ApiCode::JobNameTwice, message));
             }

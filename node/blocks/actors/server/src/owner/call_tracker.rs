@@ -30,7 +30,7 @@ const MAX_CHAIN_BYTES: usize = 64;
 /// The calls of one epoch. There are as many as the limits of the mailboxes allow.
 pub(crate) struct CallTracker {
     /// What the ids of all these calls have in common.
-    epoch: LiveCallId,
+    id_template: LiveCallId,
     catalog: Arc<HostCatalog>,
     table: Mutex<CallRecords>,
 }
@@ -90,9 +90,9 @@ pub(crate) struct SlowCalls {
 }
 
 impl CallTracker {
-    pub(super) fn new(epoch: LiveCallId, catalog: Arc<HostCatalog>) -> Self {
+    pub(super) fn new(id_template: LiveCallId, catalog: Arc<HostCatalog>) -> Self {
         Self {
-            epoch,
+            id_template,
             catalog,
             table: Mutex::default(),
         }
@@ -323,7 +323,7 @@ impl CallTracker {
         LiveCallId {
             arrived: record.arrived.1.as_micros(),
             serial,
-            ..self.epoch
+            ..self.id_template
         }
     }
 

@@ -134,9 +134,9 @@ impl ActivationGate {
             now: write.now,
             origin: write.origin,
         });
-        let is_of_all_turns = self.scope == GateScope::AllTurns;
+        let covers_all_turns = self.scope == GateScope::AllTurns;
         held.is_in_turn().then(|| HandedGate {
-            covers_all_turns: is_of_all_turns,
+            covers_all_turns: covers_all_turns,
             writes: writes.collect(),
         })
     }

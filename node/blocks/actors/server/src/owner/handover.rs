@@ -75,11 +75,11 @@ impl EpochHandover {
         while !self.scheduler.is_over() {
             let paused = CallsPaused::begin(&self.scheduler);
             sleep_capped(pause, deadline).await;
-            let is_last = clock::monotonic() >= deadline;
-            if let Some(notice) = self.try_end_epoch(deadline, is_last).await {
+            let is_last_attempt = clock::monotonic() >= deadline;
+            if let Some(notice) = self.try_end_epoch(deadline, is_last_attempt).await {
                 return Some(notice);
             }
-            if is_last {
+            if is_last_attempt {
                 tracing::warn!(
                     partition = %self.scheduler.partition(),
                     "the partition moves without its running turns"
@@ -98,7 +98,11 @@ impl EpochHandover {
 
     /// Waits for a moment without a commit, and ends the epoch then. Only the last attempt gives
     /// turns up.
-    async fn try_end_epoch(&self, deadline: Instant, is_last: bool) -> Option<HandoverNotice> {
+    async fn try_end_epoch(
+        &self,
+        deadline: Instant,
+        is_last_attempt: bool,
+    ) -> Option<HandoverNotice> {
         let deadline = deadline.max(clock::monotonic().saturating_add(MIN_SETTLE_TIME));
         loop {
             {
@@ -108,7 +112,7 @@ impl EpochHandover {
                 }
                 table.phase = HandoverPhase::Settling;
                 if table.pending_commits == 0 && table.mailboxes.counts().unresolved == 0 {
-                    return self.take_turns(&mut table, is_last);
+                    return self.take_turns(&mut table, is_last_attempt);
                 }
             }
             if clock::monotonic() >= deadline {
@@ -120,11 +124,11 @@ impl EpochHandover {
 
     /// Ends the epoch and moves its running turns into a notice.
     ///
-    /// Unless `is_last`, returns `None` and changes nothing if an exclusive write runs or the
+    /// Unless `is_last_attempt`, returns `None` and changes nothing if an exclusive write runs or the
     /// notice would be too large.
-    fn take_turns(&self, table: &mut OwnerTable, is_last: bool) -> Option<HandoverNotice> {
+    fn take_turns(&self, table: &mut OwnerTable, is_last_attempt: bool) -> Option<HandoverNotice> {
         let running: Vec<_> = table.mailboxes.running().collect();
-        if !is_last
+        if !is_last_attempt
             && running
                 .iter()
                 .any(|entry| entry.kind == TurnKind::Exclusive)
@@ -139,7 +143,7 @@ impl EpochHandover {
         let mut bytes = 0;
         for (_, turn) in &mut described {
             if bytes + max_encoded_size(turn) > MAX_NOTICE_BYTES {
-                if !is_last {
+                if !is_last_attempt {
                     return None;
                 }
                 abandon_writes(turn);

@@ -74,7 +74,7 @@ impl HeldReads<'_> {
     async fn read_gate<R>(&self, read: impl Fn(&HeldOps) -> R) -> Result<Option<R>, Error> {
         let (found, latest) = {
             let held = self.gate.held();
-            (held.is_in_turn().then(|| read(&held)), held.latest())
+            (held.is_in_turn().then(|| read(&held)), held.latest_commit())
         };
         if found.is_none() {
             self.gate.wait_until(move |held| held.outcome(latest)).await;

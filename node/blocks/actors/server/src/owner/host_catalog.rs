@@ -92,7 +92,7 @@ pub(crate) struct HostCatalog {
     /// The last known configuration of the types on other nodes. It is still needed when the last
     /// host of a type is leaving, and when this node has just started and has not heard from the
     /// hosts.
-    configured: Mutex<HashMap<TypeKey, ActorTypeConfig>>,
+    last_configs: Mutex<HashMap<TypeKey, ActorTypeConfig>>,
     /// The types that have been in the directory at any time.
     ever_listed: Mutex<HashSet<TypeKey>>,
 }
@@ -111,7 +111,7 @@ impl HostCatalog {
             directory: watch::Sender::new(Arc::default()),
             view: RwLock::default(),
             stopping: Mutex::default(),
-            configured: Mutex::new(configured),
+            last_configs: Mutex::new(configured),
             ever_listed: Mutex::default(),
         }
     }
@@ -133,7 +133,7 @@ impl HostCatalog {
                     .types
                     .iter()
                     .map(|(key, hosted)| (key.clone(), hosted.config));
-                self.configured.lock().extend(configured);
+                self.last_configs.lock().extend(configured);
                 self.ever_listed
                     .lock()
                     .extend(directory.types.keys().cloned());
@@ -304,12 +304,12 @@ impl HostCatalog {
     pub fn last_config(&self, actor: &ActorKey) -> Option<ActorTypeConfig> {
         let key = || (actor.namespace.clone(), actor.actor_type.clone());
         self.type_config(actor)
-            .or_else(|| self.configured.lock().get(&key()).copied())
+            .or_else(|| self.last_configs.lock().get(&key()).copied())
     }
 
     /// The last known configuration of all types on other nodes.
     pub fn known_configs(&self) -> HashMap<TypeKey, ActorTypeConfig> {
-        self.configured.lock().clone()
+        self.last_configs.lock().clone()
     }
 
     /// Whether the actor's activation has to leave this host, because its app does not host the

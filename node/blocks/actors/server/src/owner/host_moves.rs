@@ -207,12 +207,12 @@ impl HostMoves {
             let deactivations: Vec<_> = {
                 let mut table = self.scheduler.table();
                 let now = clock::monotonic();
-                let end = |actor| {
+                let deactivate = |actor| {
                     table
                         .mailboxes
                         .deactivate_at_rest(now, actor, EndReason::Moved)
                 };
-                batch.iter().filter_map(end).collect()
+                batch.iter().filter_map(deactivate).collect()
             };
             for deactivation in deactivations {
                 self.scheduler.spawn_deactivation(deactivation, None);

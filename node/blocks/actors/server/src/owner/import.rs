@@ -117,7 +117,11 @@ impl OwnerImport<'_> {
         let mut accepted = Vec::new();
         for (index, loaded) in load.actors.iter().enumerate() {
             self.writes.check_disk(&loaded.ops)?;
-            if !self.writes.hold().admits(load.terms.run, &loaded.actor) {
+            if !self
+                .writes
+                .restore_hold()
+                .admits(load.terms.run, &loaded.actor)
+            {
                 return Err(CommandRejection::Restoring.into());
             }
             if needs_turn(&loaded.actor, &loaded.ops) {
@@ -369,13 +373,13 @@ impl ImportCounts {
     /// Counts a row, and says whether to write it. `is_same` says whether the actor has the same
     /// row; `None`: it has none.
     fn count(&mut self, is_same: Option<bool>, overwrite: bool) -> bool {
-        let (count, is_written) = match is_same {
+        let (count, should_write) = match is_same {
             Some(true) => (&mut self.same, false),
             Some(false) if !overwrite => (&mut self.kept, false),
             Some(false) | None => (&mut self.written, true),
         };
         *count += 1;
-        is_written
+        should_write
     }
 }
 

@@ -198,7 +198,7 @@ impl PartitionOwner {
 
     /// Ends the epoch gracefully whenever a split is due.
     async fn drain_for_splits(&self) {
-        let mut table = self.context.meta.watch();
+        let mut meta = self.context.meta.watch();
         loop {
             let epoch_started = self.epoch_started.notified();
             if let Ok(state) = self.serving_state()
@@ -211,7 +211,7 @@ impl PartitionOwner {
             tokio::select! {
                 biased;
                 () = epoch_started => {}
-                changed = table.changed() => if changed.is_err() { return },
+                changed = meta.changed() => if changed.is_err() { return },
             }
         }
     }
@@ -323,13 +323,13 @@ impl PartitionOwner {
         // Held even if there is no epoch to end. Otherwise one could begin meanwhile, and the
         // transfer would fence its turns.
         let claiming = self.claim_lock.clone().lock_owned().await;
-        let by = match cause {
+        let deadline = match cause {
             DrainCause::OwnerMove => clock::monotonic().saturating_add(MAX_DRAIN),
-            DrainCause::Shutdown { by } => by,
+            DrainCause::Shutdown { by: deadline } => deadline,
         };
 
         if let Ok(state) = self.serving_state()
-            && let Some(notice) = state.handover.end_epoch(by).await
+            && let Some(notice) = state.handover.end_epoch(deadline).await
         {
             tracing::debug!(
                 partition = %self.id(),
@@ -365,7 +365,7 @@ impl PartitionOwner {
 
     /// Handles a host's ping. Returns whether this node owns the partition at the moment, which
     /// extends the host's lease.
-    pub(crate) fn confirm(&self, host: NodeId, lease_end: HostLeaseEnd) -> bool {
+    pub(crate) fn renew_host_lease(&self, host: NodeId, lease_end: HostLeaseEnd) -> bool {
         let Ok(state) = self.serving_state() else {
             return false;
         };

@@ -121,9 +121,9 @@ impl OwnerReads {
     ) -> Result<Vec<(String, StoredReminder)>, Error> {
         let actor_key = actor.clone();
         let read = move |reader: &PartitionReader| {
-            let read = |last: Option<&ReminderRow>, step| {
+            let read = |last: Option<&ReminderRow>, max_rows| {
                 let last = last.map(|(actor, name, _)| (actor.clone(), name.clone()));
-                reader.scan_reminders(Some(&actor_key), last.as_ref(), step)
+                reader.scan_reminders(Some(&actor_key), last.as_ref(), max_rows)
             };
             fill_page(limit, read, ReminderRow::size)
         };
@@ -267,15 +267,15 @@ fn read_page(
     let limit = scan.limit;
     let (rows, more) = match &scan.list {
         RowList::State {
-            only_actor: actor_key,
+            only_actor: only_actor,
             after,
         } => {
-            let read = |last: Option<&StateRow>, step| {
+            let read = |last: Option<&StateRow>, max_rows| {
                 let last = last.map(|row| (row.actor.clone(), row.key.clone()));
                 reader.scan_state(
-                    actor_key.as_ref(),
+                    only_actor.as_ref(),
                     last.as_ref().or(after.as_ref()),
-                    step,
+                    max_rows,
                     now,
                 )
             };
@@ -283,16 +283,16 @@ fn read_page(
             (ScanRows::State(rows), more)
         }
         RowList::Actors {
-            filter: wanted,
+            filter: filter,
             after,
         } => {
-            let read = |last: Option<&ActorRow>, step| {
+            let read = |last: Option<&ActorRow>, max_rows| {
                 let query = ActorQuery {
-                    namespace: &wanted.namespace,
-                    actor_type: wanted.actor_type.as_deref(),
-                    id_prefix: &wanted.id_prefix,
+                    namespace: &filter.namespace,
+                    actor_type: filter.actor_type.as_deref(),
+                    id_prefix: &filter.id_prefix,
                     after: last.map(|row| &row.actor).or(after.as_ref()),
-                    limit: step,
+                    limit: max_rows,
                     keys_per_actor: MAX_LISTED_KEYS,
                 };
                 reader.scan_actors(&query, now)
@@ -301,22 +301,22 @@ fn read_page(
             (ScanRows::Actors(rows), more)
         }
         RowList::Reminders { after } => {
-            let read = |last: Option<&ReminderRow>, step| {
+            let read = |last: Option<&ReminderRow>, max_rows| {
                 let last = last.map(|(actor, name, _)| (actor.clone(), name.clone()));
-                reader.scan_reminders(None, last.as_ref().or(after.as_ref()), step)
+                reader.scan_reminders(None, last.as_ref().or(after.as_ref()), max_rows)
             };
             let (rows, more) = fill_page(limit, read, ReminderRow::size)?;
             (ScanRows::Reminders(rows), more)
         }
         RowList::Due { after } => {
-            let read = |last: Option<&ReminderRow>, step| {
+            let read = |last: Option<&ReminderRow>, max_rows| {
                 let last = last.map(scan::due_cursor);
-                reader.list_due(last.as_ref().or(after.as_ref()), step)
+                reader.list_due(last.as_ref().or(after.as_ref()), max_rows)
             };
             let (rows, more) = fill_page(limit, read, ReminderRow::size)?;
             (ScanRows::Reminders(rows), more)
         }
-        RowList::Dropped => (ScanRows::Dropped(reader.dropped(limit)?), false),
+        RowList::Dropped => (ScanRows::Dropped(reader.dropped_firings(limit)?), false),
     };
     Ok(ScanPage { rows, more })
 }

@@ -100,7 +100,7 @@ impl ReminderRunner {
             return;
         };
         let step = self.plan_step(&firing, &reminder);
-        if !step.is_delivered {
+        if !step.should_deliver {
             let reason = format!(
                 "missed firings: {}. The choice for them is `none`",
                 step.missed
@@ -240,7 +240,7 @@ impl ReminderRunner {
                 due,
                 number,
                 missed: 0,
-                is_delivered: true,
+                should_deliver: true,
             },
         }
     }
@@ -332,14 +332,14 @@ impl ReminderRunner {
     fn build_turn(
         &self,
         firing: &ReminderFiring,
-        row: &StoredReminder,
+        reminder: &StoredReminder,
         step: FiringStep,
         trace: HeaderMap,
     ) -> ActorTurn {
         let mut call = reminder_callback(
             &firing.id.actor,
             &firing.id.name,
-            row.spec.data.as_deref(),
+            reminder.spec.data.as_deref(),
             Some(step),
         );
         call.headers.extend(trace);
@@ -349,7 +349,7 @@ impl ReminderRunner {
         ActorTurn {
             cause: None,
             is_still_needed: Some(Arc::new(move || scheduler.table().due.is_current(&current))),
-            fired_op: Some(Box::new(outcome_op(firing, row, step, None))),
+            fired_op: Some(Box::new(outcome_op(firing, reminder, step, None))),
             // The firing keeps its position in the mailbox. Otherwise a busy actor might never
             // handle it.
             ..ActorTurn::new(
@@ -399,18 +399,18 @@ impl ReminderRunner {
     async fn conclude(
         &self,
         firing: &ReminderFiring,
-        row: &StoredReminder,
+        reminder: &StoredReminder,
         step: FiringStep,
         dropped: Option<String>,
     ) {
         // A firing that was not delivered is left out by the user's own choice.
-        if dropped.is_some() && step.is_delivered {
+        if dropped.is_some() && step.should_deliver {
             self.context
                 .tasks
                 .problems()
                 .record(reminders_dropped(&firing.id.actor), 1);
         }
-        self.commit(firing, outcome_op(firing, row, step, dropped))
+        self.commit(firing, outcome_op(firing, reminder, step, dropped))
             .await;
     }
 
@@ -472,11 +472,11 @@ impl ReminderRunner {
 /// Builds the operation that ends the occurrence. `dropped` says why it was dropped, if it was.
 fn outcome_op(
     firing: &ReminderFiring,
-    row: &StoredReminder,
+    reminder: &StoredReminder,
     step: FiringStep,
     dropped: Option<String>,
 ) -> ActorOp {
-    let next = parse_schedule(&firing.id.actor, row)
+    let next = parse_schedule(&firing.id.actor, reminder)
         .and_then(|schedule| schedule.next(step.due, step.number));
     let skipped = step.number.saturating_sub(firing.occurrence);
     let name = firing.id.name.to_string();

@@ -71,7 +71,7 @@ impl TypeShare {
             return Some(permit);
         }
         self.warn(actor_type);
-        let _waits = self.waiting.try_acquire();
+        let _counted_as_waiting = self.waiting.try_acquire();
         permits.permit(actor_type).await
     }
 

@@ -165,7 +165,7 @@ impl OwnerRequests {
             return Err(Error::NotServing(self.range.partition));
         }
 
-        if self.is_held(actor, request) {
+        if self.is_blocked_by_restore(actor, request) {
             return Err(CommandRejection::Restoring.into());
         }
         Ok(())
@@ -181,8 +181,8 @@ impl OwnerRequests {
     }
 
     /// Whether a restore keeps the request from its actor. The log checks each write again.
-    fn is_held(&self, actor: &ActorKey, request: &ActorRequest) -> bool {
-        let hold = self.writes.hold();
+    fn is_blocked_by_restore(&self, actor: &ActorKey, request: &ActorRequest) -> bool {
+        let hold = self.writes.restore_hold();
         match request {
             ActorRequest::Commit { ops, .. } => hold.refuses(actor, ops),
             ActorRequest::Import { terms, .. } => !hold.admits(terms.run, actor),
@@ -251,7 +251,7 @@ impl OwnerRequests {
         self.writes.check_disk(&write.ops)?;
         self.check_reminder_limit(actor, &write.ops).await?;
 
-        let expires = write.ops.iter().any(|op| {
+        let has_expiry = write.ops.iter().any(|op| {
             matches!(
                 op,
                 ActorOp::Upsert {
@@ -260,7 +260,7 @@ impl OwnerRequests {
                 }
             )
         });
-        let lead = if expires {
+        let lead = if has_expiry {
             self.writes.log_clock_lead(self.max_clock_offset).await?
         } else {
             Duration::ZERO

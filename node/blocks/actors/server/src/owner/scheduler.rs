@@ -260,8 +260,8 @@ impl TurnScheduler {
     fn grant(self: &Arc<Self>, call: CallId, start: TurnStart) {
         let turn = start.turn;
         let grant = self.table.lock().grants.remove(&call);
-        let is_delivered = grant.is_some_and(|grant| grant.sender.send(start).is_ok());
-        if !is_delivered {
+        let is_received = grant.is_some_and(|grant| grant.sender.send(start).is_ok());
+        if !is_received {
             self.finish(turn, TurnEnd::NotDispatched);
         }
     }

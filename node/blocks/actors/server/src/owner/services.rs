@@ -269,8 +269,8 @@ impl OwnedEpoch {
     /// # Errors
     ///
     /// [`Error::Rejected`] if a restore holds the key, which may have only a part of its rows.
-    pub fn check_not_held(&self, key: &ActorKey) -> Result<(), Error> {
-        if self.writes.hold().covers(key) {
+    pub fn check_not_restoring(&self, key: &ActorKey) -> Result<(), Error> {
+        if self.writes.restore_hold().covers(key) {
             Err(CommandRejection::Restoring.into())
         } else {
             Ok(())
@@ -297,7 +297,7 @@ impl OwnedEpoch {
     /// [`Error::NotServing`] if the node stops or hands the partition over, or if a restore holds
     /// all data. [`Self::wait_until_accepting_work`] waits for the end of that.
     pub fn begin_work(&self) -> Result<RunningJob, Error> {
-        if self.writes.hold().scope == HoldScope::Whole {
+        if self.writes.restore_hold().scope == HoldScope::Whole {
             return Err(Error::NotServing(self.partition()));
         }
         RunningJob::begin(&self.scheduler)

@@ -28,7 +28,7 @@ const LEASE_END: HostLeaseEnd = HostLeaseEnd {
 /// A stage whose owner has responded to a ping of [`HOST`].
 async fn pinged() -> Stage {
     let stage = Stage::open().await;
-    assert!(stage.partition.confirm(HOST, LEASE_END));
+    assert!(stage.partition.renew_host_lease(HOST, LEASE_END));
     stage
 }
 
@@ -182,7 +182,7 @@ async fn no_rows_travel_without_leases_or_with_index_reads() {
             .is_none(),
         "the host has no lease"
     );
-    assert!(stage.partition.confirm(HOST, LEASE_END));
+    assert!(stage.partition.renew_host_lease(HOST, LEASE_END));
     assert!(
         first_rows(&stage, &carrier(&stage), "felix")
             .await

@@ -90,7 +90,7 @@ impl OwnerTable {
         epoch: Epoch,
         host_leases: HostLeases,
     ) -> Self {
-        let base = EpochToken {
+        let epoch_token = EpochToken {
             cluster: context.cluster,
             recovery_generation: context.recovery_generation,
             partition,
@@ -103,7 +103,7 @@ impl OwnerTable {
         };
 
         Self {
-            mailboxes: Mailboxes::new(base, limits),
+            mailboxes: Mailboxes::new(epoch_token, limits),
             grants: HashMap::new(),
             due: DueTable::new(due::DueLimits::default()),
             parked: BTreeMap::new(),

@@ -393,13 +393,13 @@ impl TurnRunner {
 
         let not_dispatched = DispatchEnd::Ended(TurnEnd::NotDispatched);
         // A restore may have begun while the call was waiting.
-        if self.writes.hold().covers(&turn.actor) {
+        if self.writes.restore_hold().covers(&turn.actor) {
             return (Err(CommandRejection::Restoring.into()), not_dispatched);
         }
         if turn
             .is_still_needed
             .as_ref()
-            .is_some_and(|wanted| !wanted())
+            .is_some_and(|is_still_needed| !is_still_needed())
         {
             return (Err(Error::Unwanted), not_dispatched);
         }

@@ -99,14 +99,14 @@ fn is_similar(name: &str, other: &str) -> bool {
 }
 
 fn repeated_events_problem(actor: &ActorKey, ShardKey { topic, .. }: &ShardKey) -> Problem {
-    let kind = &actor.actor_type;
+    let actor_type = &actor.actor_type;
     let summary = format!(
-        "actors of the type {kind} have got events of the topic {topic} under two subscriptions"
+        "actors of the type {actor_type} have got events of the topic {topic} under two subscriptions"
     );
     let advice = "if both call the same method, check the state of the actors, and keep one \
                   consumerID and one actorId";
     Problem::new(EVENTS_REPEATED, summary, advice)
-        .with_subject(format!("{}/{topic}/{kind}", topic.namespace))
+        .with_subject(format!("{}/{topic}/{actor_type}", topic.namespace))
 }
 
 /// Returns the gate's row for a mark. A later mark of the same shard and group replaces an earlier

@@ -174,7 +174,10 @@ async fn a_host_follows_a_request_to_its_end_even_if_the_owner_has_left() {
     let mut left = Box::pin(host.dispatch(&felix, opening(&stage, 1), || true));
     let running = stage.next_app_request(&mut left).await;
     drop(left);
-    assert!(host.has_turn(&felix), "the app still runs the handler");
+    assert!(
+        host.is_in_turn_or_removal(&felix),
+        "the app still runs the handler"
+    );
     running.respond();
     stage.end().await;
 }

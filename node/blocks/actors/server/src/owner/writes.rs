@@ -137,7 +137,7 @@ impl OwnerWrites {
         loop {
             clock::next_beat(self.disk.check_interval()).await;
             let group = GroupId::Partition(self.partition.id());
-            if self.disk.evicts_events_for(group) {
+            if self.disk.should_evict_events_for(group) {
                 return;
             }
         }
@@ -167,7 +167,7 @@ impl OwnerWrites {
     }
 
     /// Returns the hold that the latest restore has placed on the partition.
-    pub fn hold(&self) -> Arc<RestoreHold> {
+    pub fn restore_hold(&self) -> Arc<RestoreHold> {
         self.partition.hold()
     }
 

@@ -107,7 +107,7 @@ pub enum ScanRows {
 /// A kind of row that can be listed.
 pub trait ListedRow: Sized {
     /// Extracts the rows of this kind. Returns `None` if the page has rows of a different kind.
-    fn take(rows: ScanRows) -> Option<Vec<Self>>;
+    fn from_scan_rows(rows: ScanRows) -> Option<Vec<Self>>;
 
     /// Returns the same list, continued after this row.
     fn list_after(&self, list: &RowList) -> RowList;
@@ -122,7 +122,7 @@ fn actor_size(actor: &ActorKey) -> usize {
 }
 
 impl ListedRow for StateRow {
-    fn take(rows: ScanRows) -> Option<Vec<Self>> {
+    fn from_scan_rows(rows: ScanRows) -> Option<Vec<Self>> {
         if let ScanRows::State(rows) = rows {
             Some(rows)
         } else {
@@ -149,7 +149,7 @@ impl ListedRow for StateRow {
 }
 
 impl ListedRow for ActorRow {
-    fn take(rows: ScanRows) -> Option<Vec<Self>> {
+    fn from_scan_rows(rows: ScanRows) -> Option<Vec<Self>> {
         if let ScanRows::Actors(rows) = rows {
             Some(rows)
         } else {
@@ -176,7 +176,7 @@ impl ListedRow for ActorRow {
 }
 
 impl ListedRow for ReminderRow {
-    fn take(rows: ScanRows) -> Option<Vec<Self>> {
+    fn from_scan_rows(rows: ScanRows) -> Option<Vec<Self>> {
         if let ScanRows::Reminders(rows) = rows {
             Some(rows)
         } else {
@@ -202,7 +202,7 @@ impl ListedRow for ReminderRow {
 }
 
 impl ListedRow for DroppedFiring {
-    fn take(rows: ScanRows) -> Option<Vec<Self>> {
+    fn from_scan_rows(rows: ScanRows) -> Option<Vec<Self>> {
         if let ScanRows::Dropped(rows) = rows {
             Some(rows)
         } else {

@@ -48,11 +48,11 @@ pub(super) fn classify_failure(error: &OwnerError, request: &ActorRequest) -> Ro
 /// taken effect, even if the next owner refuses the write. Only the log's own response is certain.
 pub(super) fn after_lost_response(error: OwnerError) -> OwnerError {
     // A restore refuses a write before the log looks for its first response.
-    let is_held = matches!(
+    let is_restoring = matches!(
         error,
         OwnerError::Rejected(callboard_machine::partition::CommandRejection::Restoring)
     );
-    if matches!(error, OwnerError::Unknown(_) | OwnerError::Rejected(_)) && !is_held {
+    if matches!(error, OwnerError::Unknown(_) | OwnerError::Rejected(_)) && !is_restoring {
         return error;
     }
     OwnerError::Unknown(format!("the first attempt got no answer; the last one: {error}").into())

@@ -63,11 +63,11 @@ fn correct_case(element: &mut XmlElement, problems: &mut ProblemList) {
         .filter(|child| first_step(child).is_some())
     {
         // Only the first matching flow or fault rule runs, so a further one could hide another.
-        let is_safe = |name: &&str| LISTS.iter().all(|(_, item)| item != name);
+        let is_safe_to_correct = |name: &&str| LISTS.iter().all(|(_, item)| item != name);
         if let Some(name) = schema
             .canonical_name(&child.name)
             .filter(|name| *name != child.name)
-            .filter(is_safe)
+            .filter(is_safe_to_correct)
         {
             problems.warn(format!(
                 "line {}: <{}> is read as <{name}>",

@@ -116,9 +116,9 @@ pub(crate) fn check_elements(element: &XmlElement, problems: &mut ProblemList) {
         return refuse_steps(element, problems);
     };
 
-    let is_name =
+    let text_is_policy_name =
         matches!(&*element.name, "Step" | "Policy") && element.child_text("Name").is_none();
-    if !is_name && element.name != "Condition" {
+    if !text_is_policy_name && element.name != "Condition" {
         unfilled::check_container(element, problems);
     }
     if element

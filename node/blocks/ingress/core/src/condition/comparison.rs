@@ -109,11 +109,11 @@ impl ValueComparison {
                 path.check(text, |text| rule.holds(text) == Ok(true))?;
             }
 
-            for name in AmbiguousPart::ALL
+            for part in AmbiguousPart::ALL
                 .into_iter()
-                .filter(|name| guards_server && name.matches(variable, text, state))
+                .filter(|part| guards_server && part.matches(variable, text, state))
             {
-                let found = rule.readings(name, text, state)?;
+                let found = rule.readings(part, text, state)?;
                 let previous = combined.unwrap_or(found);
                 // Keep every reading whose result differs from that of the request as it was sent.
                 combined = Some(if found.has_sent() {
@@ -142,11 +142,11 @@ impl TextRule<'_> {
     /// Returns the readings in which the rule holds for `text`, taken as this part of the request.
     fn readings(
         &self,
-        name: AmbiguousPart,
+        part: AmbiguousPart,
         text: &str,
         state: &FlowState,
     ) -> Result<RequestReadings, UndecidedCondition> {
-        match name {
+        match part {
             AmbiguousPart::Verb => self.verb_readings(text, state),
             AmbiguousPart::Host => Ok(self.host_readings(text)?),
             AmbiguousPart::HostCopy => {
@@ -346,24 +346,24 @@ fn folded_pattern(operator: CompareOperator, pattern: &str) -> String {
     }
 
     let mut regex = "(?i)".to_owned();
-    let mut depth = 0_usize;
+    let mut class_depth = 0_usize;
     let mut letters = pattern.chars().peekable();
     while let Some(letter) = letters.next() {
-        if letter == '[' && depth == 0 {
+        if letter == '[' && class_depth == 0 {
             regex.push_str("(?-i:");
         }
         regex.push(letter);
         match letter {
             '\\' => regex.extend(letters.next()),
             '[' => {
-                depth += 1;
+                class_depth += 1;
                 // A bracket at the beginning of a class does not end it.
                 regex.extend(letters.next_if_eq(&'^'));
                 regex.extend(letters.next_if_eq(&']'));
             }
-            ']' if depth > 0 => {
-                depth -= 1;
-                regex.extend((depth == 0).then_some(')'));
+            ']' if class_depth > 0 => {
+                class_depth -= 1;
+                regex.extend((class_depth == 0).then_some(')'));
             }
             _ => {}
         }

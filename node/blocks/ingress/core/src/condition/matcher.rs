@@ -58,7 +58,7 @@ impl ValueMatcher {
             Self::Glob(parts) => Ok(matches_parts(parts.iter().map(String::as_str), text)),
             Self::Regex(regex) => regex.is_match(text, budget),
             Self::Path(path) => budget
-                .spend((path.segments() * text.len()) as u64)
+                .spend((path.segment_count() * text.len()) as u64)
                 .map(|()| path.captures(text).is_some()),
         }
     }

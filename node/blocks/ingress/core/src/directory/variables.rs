@@ -213,7 +213,7 @@ fn set_product_variables(grant: &ProductGrant<'_>, app_id: &str, out: &mut Clien
         &product.quota_interval,
         &product.quota_time_unit,
     ];
-    let mut counter = format!("{app_id} {}", product.name);
+    let mut quota_counter = format!("{app_id} {}", product.name);
     if let Some((index, group)) = grant.group {
         out.set_attributes("apiproduct.operation.attributes.", &group.attributes);
         let methods = grant
@@ -233,7 +233,7 @@ fn set_product_variables(grant: &ProductGrant<'_>, app_id: &str, out: &mut Clien
                 &group.quota.interval,
                 &group.quota.time_unit,
             ];
-            counter = format!("{counter} {index}");
+            quota_counter = format!("{quota_counter} {index}");
         }
     }
 
@@ -243,5 +243,5 @@ fn set_product_variables(grant: &ProductGrant<'_>, app_id: &str, out: &mut Clien
             out.set("apiproduct.developer.quota.", &[(name, value.as_str())]);
         }
     }
-    out.set_prefixed("apiproduct.developer.quota.", "counter", &counter);
+    out.set_prefixed("apiproduct.developer.quota.", "counter", &quota_counter);
 }

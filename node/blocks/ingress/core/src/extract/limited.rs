@@ -16,7 +16,7 @@ pub struct ResultMeter<'a> {
     bytes: u64,
     /// The size that has been charged so far. It doubles, as the capacity of a vector does. Small
     /// results are free.
-    paid: u64,
+    charged_bytes: u64,
     memory: Vec<WorkMemory>,
 }
 
@@ -25,7 +25,7 @@ impl<'a> ResultMeter<'a> {
         Self {
             budget,
             bytes: 0,
-            paid: INLINE_BYTES as u64,
+            charged_bytes: INLINE_BYTES as u64,
             memory: Vec::new(),
         }
     }
@@ -37,10 +37,10 @@ impl<'a> ResultMeter<'a> {
     pub fn add(&mut self, bytes: usize) -> Result<(), OverBudget> {
         self.bytes += bytes as u64;
         Self::check_size(self.bytes, self.budget)?;
-        while self.paid < self.bytes {
-            self.budget.spend(self.paid)?;
-            self.memory.push(self.budget.hold(self.paid)?);
-            self.paid *= 2;
+        while self.charged_bytes < self.bytes {
+            self.budget.spend(self.charged_bytes)?;
+            self.memory.push(self.budget.hold(self.charged_bytes)?);
+            self.charged_bytes *= 2;
         }
         Ok(())
     }

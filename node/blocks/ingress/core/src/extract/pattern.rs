@@ -78,7 +78,7 @@ impl TextPattern {
 
     /// The number of path segments. Of several patterns that match, the one with most segments is
     /// used.
-    pub fn segments(&self) -> usize {
+    pub fn segment_count(&self) -> usize {
         match &self.shape {
             PatternShape::Text(_) => 0,
             PatternShape::Path(segments) => segments.len(),

@@ -79,8 +79,8 @@ pub fn compile(source: ProxySource<'_>, problems: &mut ProblemList) -> Option<Co
         problems,
         environment: source.environment,
         files: source.files.clone(),
-        step: String::new(),
-        owner: format!("{}/", source.name),
+        policy_name: String::new(),
+        proxy_prefix: format!("{}/", source.name),
     };
     let mut compiler = FlowCompiler {
         base,
@@ -206,8 +206,8 @@ impl FlowCompiler<'_> {
                 continue;
             };
 
-            let is_readable = self.base.problems.errors.len() == errors_before;
-            if let Some(action) = self.compile_action(&name).filter(|_| is_readable) {
+            let has_valid_condition = self.base.problems.errors.len() == errors_before;
+            if let Some(action) = self.compile_action(&name).filter(|_| has_valid_condition) {
                 steps.push(FlowStep { condition, action });
             }
         }
@@ -255,7 +255,7 @@ impl FlowCompiler<'_> {
         let file = entry.file.clone();
         let element = entry.element.clone();
         self.base.problems.enter_file(&file);
-        name.clone_into(&mut self.base.step);
+        name.clone_into(&mut self.base.policy_name);
         if element.attribute_flag("enabled", true) {
             check_flags(&element, self.base.problems);
             check_placeholders(&element, self.base.problems);
@@ -294,7 +294,7 @@ impl FlowCompiler<'_> {
             return None;
         };
 
-        let name = self.base.step.clone();
+        let name = self.base.policy_name.clone();
         let mut parameters = Vec::new();
         for parameter in element
             .child("Parameters")
@@ -447,7 +447,7 @@ impl FlowCompiler<'_> {
             self.base.problems.enter_file(file);
             self.base.problems.warn("no step uses this policy");
             if element.name != "FlowCallout" {
-                CompiledPolicy::check(element, &mut self.base);
+                CompiledPolicy::warn_of_errors(element, &mut self.base);
             }
         }
     }

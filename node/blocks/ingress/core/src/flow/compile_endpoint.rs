@@ -88,7 +88,7 @@ impl FlowCompiler<'_> {
                 return None;
             }
         };
-        let (timeout, request_bytes) = self.read_connection_properties(connection);
+        let (timeout_millis, request_bytes) = self.read_connection_properties(connection);
 
         let identity = ProxyIdentity {
             organization: self.source.environment.organization.clone(),
@@ -105,7 +105,8 @@ impl FlowCompiler<'_> {
             flows,
             post_client,
             routes,
-            timeout: timeout.map(|time: u64| Duration::from_millis(time.min(MAX_TIMEOUT_MILLIS))),
+            timeout: timeout_millis
+                .map(|millis: u64| Duration::from_millis(millis.min(MAX_TIMEOUT_MILLIS))),
             request_bytes,
             needs_tls: connection.is_some_and(needs_tls),
             compresses: false,
@@ -129,7 +130,7 @@ impl FlowCompiler<'_> {
                 property.attribute("name").unwrap_or_default(),
                 property.trimmed_text(),
             );
-            let is_read = match name {
+            let has_effect = match name {
                 "api.timeout" => {
                     timeout = value.parse().ok().filter(|time| *time > 0);
                     timeout.is_some()
@@ -147,7 +148,7 @@ impl FlowCompiler<'_> {
                 }
                 _ => false,
             };
-            if !is_read {
+            if !has_effect {
                 self.base.problems.warn(format!(
                     "line {}: the property {name} has no effect",
                     property.line
@@ -166,7 +167,7 @@ impl FlowCompiler<'_> {
     ) -> Option<TargetEndpoint> {
         let flows = self.compile_flows(file, element, false);
         self.base.problems.enter_file(file);
-        format!("TargetEndpoint {name}").clone_into(&mut self.base.step);
+        format!("TargetEndpoint {name}").clone_into(&mut self.base.policy_name);
         let connection = TargetConnection::parse(element, &mut self.base);
         self.base.names.end_flow(VariableId::REQUEST);
 
@@ -176,7 +177,7 @@ impl FlowCompiler<'_> {
             name: name.to_owned(),
             flows,
             connection,
-            cap: None,
+            concurrency_cap: None,
         })
     }
 
@@ -203,7 +204,7 @@ impl FlowCompiler<'_> {
                 }
             }
         } else if element.child("URL").is_some() {
-            format!("RouteRule {name}").clone_into(&mut self.base.step);
+            format!("RouteRule {name}").clone_into(&mut self.base.policy_name);
             let connection =
                 TargetConnection::Http(Box::new(HttpConnection::parse(element, &mut self.base)?));
             self.monitored.extend(connection.monitored());
@@ -211,7 +212,7 @@ impl FlowCompiler<'_> {
                 name: name.clone(),
                 flows: EndpointFlows::default(),
                 connection,
-                cap: None,
+                concurrency_cap: None,
             };
             RouteDestination::Endpoint(Arc::new(target))
         } else if element.child("IntegrationEndpoint").is_some() {

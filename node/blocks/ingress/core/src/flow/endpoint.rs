@@ -203,7 +203,7 @@ pub struct TargetEndpoint {
     pub name: String,
     pub flows: EndpointFlows,
     pub connection: TargetConnection,
-    pub(crate) cap: Option<ConcurrencyCap>,
+    pub(crate) concurrency_cap: Option<ConcurrencyCap>,
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ impl FaultRules {
             state.set(variable, state.phase());
         }
         state.facts.is_error = true;
-        state.set_ambient(VariableId::ERROR);
+        state.set_current_message(VariableId::ERROR);
         state.facts.shortcut = None;
 
         let fault = if self.is_plain {
@@ -74,7 +74,7 @@ impl FaultRules {
 
         // A rule that was cut short may have been the one that hides the response of the target.
         if let Err(error) = state.budget.check() {
-            return FlowFault::from(error).message();
+            return FlowFault::from(error).to_response();
         }
         let response = state.message(VariableId::ERROR).cloned();
         response.unwrap_or_else(|| HttpMessage::response(StatusCode::INTERNAL_SERVER_ERROR))
@@ -152,7 +152,7 @@ fn budget_fault(state: &FlowState) -> Option<FlowFault> {
 /// Converts a fault to the plain form of routes. If a limit caused it, the response gets
 /// `Retry-After`.
 fn to_plain_fault(fault: FlowFault, state: &FlowState) -> FlowFault {
-    let seconds = match fault.name() {
+    let retry_after_seconds = match fault.name() {
         "QuotaViolation" => {
             let end = state
                 .text_named("ratelimit.rateLimit.expiry.time")
@@ -166,10 +166,11 @@ fn to_plain_fault(fault: FlowFault, state: &FlowState) -> FlowFault {
     };
 
     let mut fault = fault.with_plain_response();
-    if let (Some(response), Some(seconds)) = (&mut fault.response, seconds) {
+    if let (Some(response), Some(retry_after_seconds)) = (&mut fault.response, retry_after_seconds)
+    {
         response
             .headers
-            .insert(RETRY_AFTER, HeaderValue::from(seconds));
+            .insert(RETRY_AFTER, HeaderValue::from(retry_after_seconds));
     }
     fault
 }
@@ -203,5 +204,5 @@ fn record_fault(mut fault: FlowFault, state: &mut FlowState) {
             state.set(variable, value);
         }
     }
-    state.set_message(VariableId::ERROR, fault.message());
+    state.set_message(VariableId::ERROR, fault.to_response());
 }

@@ -46,20 +46,20 @@ pub struct FinishedFlow {
     /// The steps up to the response.
     pub trace: FlowTrace,
     state: FlowState,
-    endpoint: usize,
+    endpoint_index: usize,
     proxy: Arc<CompiledProxy>,
 }
 
 /// Runs the flows of an endpoint. Always ends with a response.
 pub async fn run(
     proxy: &Arc<CompiledProxy>,
-    endpoint: usize,
+    endpoint_index: usize,
     mut request: ClientRequest,
     clock: Arc<dyn FlowClock>,
     budget: WorkBudget,
     outside: &impl Outside,
 ) -> FinishedFlow {
-    let entry = &proxy.endpoints[endpoint];
+    let entry = &proxy.endpoints[endpoint_index];
     entry.token_sources.move_to_header(&mut request.message);
     let mut state = initial_state(proxy, entry, request, clock, budget);
     let mut trace = FlowTrace::default();
@@ -124,7 +124,7 @@ pub async fn run(
         response,
         trace,
         state,
-        endpoint,
+        endpoint_index,
         proxy: proxy.clone(),
     }
 }
@@ -221,7 +221,7 @@ async fn run_endpoint(
         }
     }
 
-    state.set_ambient(VariableId::RESPONSE);
+    state.set_current_message(VariableId::RESPONSE);
     state
         .facts
         .shortcut
@@ -319,7 +319,7 @@ async fn run_target(
         }
     }
 
-    state.set_ambient(VariableId::RESPONSE);
+    state.set_current_message(VariableId::RESPONSE);
     target.flows.response.run(state, outside, trace).await?;
     hooks
         .run(HookPoint::PostTarget, state, outside, trace)
@@ -340,7 +340,9 @@ impl FinishedFlow {
 
     /// Whether steps are to run when the client has its response.
     pub fn has_post_client_flow(&self) -> bool {
-        !self.proxy.endpoints[self.endpoint].post_client.is_empty()
+        !self.proxy.endpoints[self.endpoint_index]
+            .post_client
+            .is_empty()
     }
 
     /// Runs the steps of the `PostClientFlow`. Their faults appear only in a trace.
@@ -350,7 +352,7 @@ impl FinishedFlow {
         outside: &impl Outside,
     ) -> FlowTrace {
         self.state.budget = budget;
-        let entry = &self.proxy.endpoints[self.endpoint];
+        let entry = &self.proxy.endpoints[self.endpoint_index];
         let mut response = self.response;
         if response.content == MessageContent::Streamed {
             // The client already has the body.
@@ -366,7 +368,7 @@ impl FinishedFlow {
             VariableId::RESPONSE
         };
         self.state.set_message(ambient, response);
-        self.state.set_ambient(ambient);
+        self.state.set_current_message(ambient);
 
         let mut trace = self.trace;
         // The trace has the fault.

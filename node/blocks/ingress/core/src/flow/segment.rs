@@ -67,7 +67,7 @@ impl FlowSegment {
         &self,
         state: &mut FlowState,
     ) -> Result<Vec<&ConditionalFlow>, UndecidedCondition> {
-        let endpoint = usize::from(state.facts.is_at_target);
+        let slot = usize::from(state.facts.is_at_target);
         if state.resolve(VariableId::MESSAGE) == VariableId::REQUEST {
             let chosen = self.choose(state)?;
             let find_index = |flow: &&ConditionalFlow| {
@@ -75,12 +75,12 @@ impl FlowSegment {
                     .iter()
                     .position(|candidate| std::ptr::eq(candidate, *flow))
             };
-            state.facts.chosen_flows[endpoint] = chosen.iter().filter_map(find_index).collect();
+            state.facts.chosen_flows[slot] = chosen.iter().filter_map(find_index).collect();
             return Ok(chosen);
         }
 
         if state.facts.is_request_replaced {
-            let request_flows: Vec<_> = state.facts.chosen_flows[endpoint]
+            let request_flows: Vec<_> = state.facts.chosen_flows[slot]
                 .iter()
                 .filter_map(|index| self.flows.get(*index))
                 .collect();

@@ -102,7 +102,7 @@ impl FlowStep {
     }
 
     /// Whether a shortcut skips this step. A shortcut ends at the step that it names.
-    fn is_bypassed(&self, state: &mut FlowState) -> bool {
+    fn skip_for_shortcut(&self, state: &mut FlowState) -> bool {
         let is_end = match &state.facts.shortcut {
             None | Some(FlowShortcut::AfterRequestFlow) => return false,
             Some(FlowShortcut::ToResponse) => false,
@@ -157,8 +157,8 @@ pub async fn run_steps(
             return Err(FlowFault::timed_out());
         }
 
-        let size = state.checkpoint().await?;
-        if step.is_bypassed(state) || !step.should_run(state)? {
+        let size_before = state.checkpoint().await?;
+        if step.skip_for_shortcut(state) || !step.should_run(state)? {
             trace.record_skipped(step.action.name(), state);
             continue;
         }
@@ -185,7 +185,7 @@ pub async fn run_steps(
         };
         let result = step
             .action
-            .settle(size, state)
+            .settle(size_before, state)
             .map_err(FlowFault::from)
             .and(result);
         trace.record_end(step.action.name(), started_at, result.as_ref().err(), state);

@@ -27,7 +27,7 @@ pub(super) async fn call_target(
     trace: &mut FlowTrace,
 ) -> Result<HttpMessage, FlowFault> {
     state.checkpoint().await?;
-    if let Some(cap) = &target.cap {
+    if let Some(cap) = &target.concurrency_cap {
         let text = "Too many requests are in progress";
         let full = || {
             FlowFault::new(

@@ -19,8 +19,8 @@ pub fn normalized_host(host: &[u8]) -> Option<String> {
         format!("[{}]", address.strip_suffix(']')?.parse::<Ipv6Addr>().ok()?)
     } else {
         let name = name.strip_suffix('.').unwrap_or(name);
-        let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-        let is_label = |label: &str| !label.is_empty() && label.bytes().all(is_letter);
+        let is_label_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        let is_label = |label: &str| !label.is_empty() && label.bytes().all(is_label_byte);
         name.split('.')
             .all(is_label)
             .then(|| name.to_ascii_lowercase())?

@@ -45,9 +45,9 @@ impl UnclearPath {
             })?;
         } else if self.whole.contains(&lowercase) {
             // If the value is one name, a server may see several in its place.
-            let is_name = !value.contains('/');
+            let is_segment = !value.contains('/');
             path_readings::evaluate_unambiguous(value, |reading| {
-                rule(reading) || (is_name && reading.split('/').any(&rule))
+                rule(reading) || (is_segment && reading.split('/').any(&rule))
             })?;
         }
         Ok(())

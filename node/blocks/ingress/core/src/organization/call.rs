@@ -29,7 +29,7 @@ pub struct OrganizationCall<'a> {
     pub file: &'a IngressEnvironment,
     /// The source of time, and of the random numbers that become keys and secrets.
     pub clock: &'a dyn FlowClock,
-    /// The entries that flows have written to the map that [`OrganizationCall::map`] names.
+    /// The entries that flows have written to the map that [`OrganizationCall::target_map`] names.
     pub written: &'a WrittenEntries,
 }
 
@@ -88,14 +88,14 @@ impl OrganizationCall<'_> {
     pub(super) fn list_response(
         &self,
         title: &str,
-        name: &str,
+        name_key: &str,
         entities: impl Iterator<Item = Value>,
     ) -> OrganizationResult {
         if self.parameter("expand") == Some("true") {
             return ok(json!({ title: entities.collect::<Vec<_>>() }));
         }
         ok(Value::Array(
-            entities.map(|entity| entity[name].clone()).collect(),
+            entities.map(|entity| entity[name_key].clone()).collect(),
         ))
     }
 

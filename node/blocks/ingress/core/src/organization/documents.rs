@@ -138,17 +138,18 @@ pub(crate) fn to_xml(name: &str, value: &Value) -> XmlElement {
 
     // Below `OperationGroup` the vendor keeps the names of JSON, and repeats an element for each
     // item of a list.
-    let is_plain = ["OperationGroup", "operationConfigs", "operations", "quota"].contains(&name);
+    let keeps_json_names =
+        ["OperationGroup", "operationConfigs", "operations", "quota"].contains(&name);
     for (field, value) in fields {
         let child_name = match field.as_str() {
             "apiproduct" => "Name".to_owned(),
-            _ if is_plain => field.clone(),
+            _ if keeps_json_names => field.clone(),
             _ => map_first_char(field, char::to_ascii_uppercase),
         };
         let list = LISTS
             .iter()
             .find(|(list, _)| list == field)
-            .filter(|_| !is_plain);
+            .filter(|_| !keeps_json_names);
         match (value.as_array(), list) {
             (Some(items), Some((_, item))) => {
                 let children = items.iter().map(|entry| to_xml(item, entry)).collect();

@@ -37,9 +37,9 @@ impl Organization {
     /// The value that an operator has put into a map. That of the environment has priority over the
     /// organization's.
     pub fn map_value(&self, environment: &str, key: &ScopedKey) -> Option<&str> {
-        let find_in = |place: &str| {
+        let find_in = |stored_in: &str| {
             let is_match = |map: &&ManagedMap| {
-                map.place == place && map.scope == key.scope && map.name == key.store
+                map.place == stored_in && map.scope == key.scope && map.name == key.store
             };
             self.maps
                 .iter()
@@ -55,7 +55,7 @@ impl Organization {
 impl OrganizationCall<'_> {
     /// The map that the request is about: the environment in which flows write into it, and an
     /// empty key of it.
-    pub fn map(&self) -> Option<(String, ScopedKey)> {
+    pub fn target_map(&self) -> Option<(String, ScopedKey)> {
         let OrganizationPart::Maps {
             environment,
             proxy,
@@ -86,10 +86,10 @@ impl OrganizationCall<'_> {
 pub(super) fn handle(
     maps: &mut Vec<ManagedMap>,
     call: &OrganizationCall<'_>,
-    (place, scope): (&str, &str),
+    (environment, scope): (&str, &str),
     path: &[&str],
 ) -> OrganizationResult {
-    let is_in_scope = |map: &ManagedMap| map.place == place && map.scope == scope;
+    let is_in_scope = |map: &ManagedMap| map.place == environment && map.scope == scope;
     let find = |name: &str| {
         maps.iter()
             .position(|map| is_in_scope(map) && map.name == name)
@@ -110,7 +110,7 @@ pub(super) fn handle(
                 }
 
                 let mut map = ManagedMap {
-                    place: place.to_owned(),
+                    place: environment.to_owned(),
                     scope: scope.to_owned(),
                     name,
                     entries: BTreeMap::new(),

@@ -33,10 +33,11 @@ impl Organization {
 pub(super) fn handle(
     servers: &mut Vec<ManagedServer>,
     call: &OrganizationCall<'_>,
-    place: &str,
+    environment: &str,
     path: &[&str],
 ) -> OrganizationResult {
-    let is_visible = |managed: &ManagedServer| managed.place.is_empty() || managed.place == place;
+    let is_visible =
+        |managed: &ManagedServer| managed.place.is_empty() || managed.place == environment;
     let find = |name: &str| {
         servers
             .iter()
@@ -56,14 +57,14 @@ pub(super) fn handle(
             let body = call.parse_body()?;
             let server = parse_server(name_field(&body, "name")?, &body)?;
             let is_in_file =
-                place == call.file.name && call.file.target_server(&server.name).is_some();
+                environment == call.file.name && call.file.target_server(&server.name).is_some();
             if is_in_file || find(&server.name).is_some() {
                 return Err(already_exists(KIND, &server.name));
             }
 
             let response = server_json(&server);
             servers.push(ManagedServer {
-                place: place.to_owned(),
+                place: environment.to_owned(),
                 server,
             });
             created(response)

@@ -113,7 +113,7 @@ impl AccessEntity {
         let is_json = element
             .child_text("OutputFormat")
             .is_some_and(|format| format.eq_ignore_ascii_case("json"));
-        let target = format!("AccessEntity.{}", compiler.step);
+        let target = format!("AccessEntity.{}", compiler.policy_name);
         Some(Self {
             kind,
             identifiers,
@@ -144,7 +144,7 @@ impl AccessEntity {
                 .into_iter()
                 .filter_map(|name| key[name].as_str())
             {
-                state.hide(secret);
+                state.mask_in_trace(secret);
             }
         }
 
@@ -262,7 +262,7 @@ fn set_children(name: &str, element: &XmlElement, state: &mut FlowState) {
         state.set_named(name, element.text.as_str());
     }
 
-    let mut siblings = 0;
+    let mut sibling_index = 0;
     for (index, child) in element.children.iter().enumerate() {
         let has_same_name = |other: usize| {
             element
@@ -270,13 +270,13 @@ fn set_children(name: &str, element: &XmlElement, state: &mut FlowState) {
                 .get(other)
                 .is_some_and(|other| other.name == child.name)
         };
-        siblings = if index > 0 && has_same_name(index - 1) {
-            siblings + 1
+        sibling_index = if index > 0 && has_same_name(index - 1) {
+            sibling_index + 1
         } else {
             0
         };
-        let number = if siblings > 0 || has_same_name(index + 1) {
-            format!(".{siblings}")
+        let number = if sibling_index > 0 || has_same_name(index + 1) {
+            format!(".{sibling_index}")
         } else {
             String::new()
         };

@@ -140,14 +140,14 @@ enum CacheOperation {
 #[derive(Debug, Clone)]
 pub struct CachePolicy {
     key: CacheKey,
-    action: CacheOperation,
+    operation: CacheOperation,
 }
 
 impl CachePolicy {
     /// Compiles the policy. Returns `None` if the element is none of the three cache policies.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let key = CacheKey::parse(element, compiler);
-        let action = match &*element.name {
+        let operation = match &*element.name {
             "LookupCache" => {
                 let target = element
                     .child_text("AssignTo")
@@ -155,9 +155,10 @@ impl CachePolicy {
                     .to_owned();
                 for (name, value) in [("assignto", &target), ("cachename", &key.store)] {
                     compiler.policy_variable("lookupcache", name);
-                    compiler
-                        .names
-                        .set_constant(&format!("lookupcache.{}.{name}", compiler.step), value);
+                    compiler.names.set_constant(
+                        &format!("lookupcache.{}.{name}", compiler.policy_name),
+                        value,
+                    );
                 }
 
                 let seconds = element
@@ -173,7 +174,7 @@ impl CachePolicy {
                 }
             }
             "PopulateCache" => {
-                let proxy = compiler.owner.trim_end_matches('/').to_owned();
+                let proxy = compiler.proxy_prefix.trim_end_matches('/').to_owned();
                 let megabytes = compiler
                     .environment
                     .cache_megabytes
@@ -196,7 +197,7 @@ impl CachePolicy {
             _ => return None,
         };
 
-        Some(Self { key, action })
+        Some(Self { key, operation })
     }
 
     pub async fn run(
@@ -215,7 +216,7 @@ impl CachePolicy {
         outside: &impl Outside,
     ) -> Result<(), CacheError> {
         let key = self.key.read(state);
-        match &self.action {
+        match &self.operation {
             CacheOperation::Lookup {
                 target,
                 has_hit,
@@ -305,7 +306,7 @@ impl CachePolicy {
             status,
             ..FlowFault::for_step(kind, code, error.to_string())
         };
-        match self.action {
+        match self.operation {
             // The next steps would take a failed look-up for a miss, and accept an id that is used.
             CacheOperation::Lookup { .. } => FlowFault {
                 is_ambiguous: true,

@@ -49,10 +49,10 @@ pub struct CalloutGuard {
     name: String,
     pub options: CalloutOptions,
     retry: RetryPolicy,
-    budget: Mutex<RetryBudget>,
+    retry_budget: Mutex<RetryBudget>,
     /// The circuit breakers, if the options enable them.
     breakers: Option<ServerBreakers>,
-    cap: Option<ConcurrencyCap>,
+    concurrency_cap: Option<ConcurrencyCap>,
     /// A single-flight lock for each request in progress whose response will be cached.
     flights: Mutex<Vec<(ScopedKey, Arc<AsyncMutex<()>>)>>,
 }
@@ -67,15 +67,15 @@ impl CalloutGuard {
             matching: RetryMatcher::default(),
         };
         let breakers = ServerBreakers::from_options(&options);
-        let cap = options.max_concurrent.map(ConcurrencyCap::new);
+        let concurrency_cap = options.max_concurrent.map(ConcurrencyCap::new);
 
         Self {
             name,
             options,
             retry,
-            budget: Mutex::default(),
+            retry_budget: Mutex::default(),
             breakers,
-            cap,
+            concurrency_cap,
             flights: Mutex::default(),
         }
     }
@@ -119,7 +119,7 @@ impl CalloutGuard {
                 .any(|rule| rule.eq_ignore_ascii_case("no-store"))
         {
             let time = Duration::from_secs(self.options.cache_seconds);
-            outside.cache(key, FlowValue::Message(Box::new(response.clone())), time);
+            outside.put_in_cache(key, FlowValue::Message(Box::new(response.clone())), time);
         }
         outcome
     }
@@ -182,7 +182,10 @@ impl CalloutGuard {
         outside: &impl Outside,
         deadline: i64,
     ) -> CallOutcome {
-        let permit = self.cap.as_ref().map(ConcurrencyCap::try_acquire);
+        let permit = self
+            .concurrency_cap
+            .as_ref()
+            .map(ConcurrencyCap::try_acquire);
         if matches!(permit, Some(None)) {
             return CallOutcome::new(Err(CallError::Refused(
                 "too many calls are in progress".to_owned(),
@@ -213,7 +216,7 @@ impl CalloutGuard {
         outside: &impl Outside,
         deadline: i64,
     ) -> CallOutcome {
-        self.budget.lock().deposit();
+        self.retry_budget.lock().deposit();
         let mut attempts = RetryAttempts::new(&self.retry, clock.instant());
         loop {
             let outcome = call.send(outside, clock, deadline).await;
@@ -226,7 +229,9 @@ impl CalloutGuard {
             let now = clock.instant();
             let random = f64::from(clock.random() as u32) / f64::from(u32::MAX);
             match attempts.next_within(remaining, FailureKind::NoResponse, now, random) {
-                Some(backoff) if server_delay < remaining && self.budget.lock().withdraw(now) => {
+                Some(backoff)
+                    if server_delay < remaining && self.retry_budget.lock().withdraw(now) =>
+                {
                     outside.sleep(backoff.max(server_delay)).await
                 }
                 Some(_) | None => return outcome,
@@ -491,7 +496,7 @@ mod tests {
                 .response
                 .is_ok()
         };
-        let other = guard.cap.as_ref().unwrap().try_acquire();
+        let other = guard.concurrency_cap.as_ref().unwrap().try_acquire();
         assert!(!is_sent());
         drop(other);
         assert!(is_sent() && is_sent());

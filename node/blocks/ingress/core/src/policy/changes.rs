@@ -132,11 +132,13 @@ impl MessageChanges {
                     if child.child("Payload").is_some_and(XmlElement::is_blank) {
                         changes.push(MessageChange::Remove(Some(vec![ChangedPart::Payload])));
                     }
-                    let mut types = Vec::new();
+                    let mut content_types = Vec::new();
                     changes.push(MessageChange::Set(parse_written_parts(
-                        child, compiler, &mut types,
+                        child,
+                        compiler,
+                        &mut content_types,
                     )));
-                    changes.extend(types.into_iter().map(MessageChange::ContentType));
+                    changes.extend(content_types.into_iter().map(MessageChange::ContentType));
                 }
                 // Some editors write an empty one into every RaiseFault.
                 "AssignVariable"

@@ -86,9 +86,9 @@ impl CorsStep {
         let requested_headers = header_text(request, ACCESS_CONTROL_REQUEST_HEADERS);
         let is_preflight = request.verb == "OPTIONS";
 
-        let mut added = HeaderMap::new();
+        let mut response_headers = HeaderMap::new();
         if origin.is_empty() {
-            state.facts.cors = Some(Box::new(added));
+            state.facts.cors = Some(Box::new(response_headers));
             return Ok(());
         }
 
@@ -117,7 +117,7 @@ impl CorsStep {
                 .into_iter()
                 .chain(specific_headers)
                 .filter(|(_, text)| !text.is_empty());
-            added.extend(
+            response_headers.extend(
                 non_empty.filter_map(|(name, text)| Some((name, header_value(text).ok()?))),
             );
         }
@@ -143,7 +143,7 @@ impl CorsStep {
         if is_preflight && !self.responds_to_preflight {
             return Ok(());
         }
-        state.facts.cors = Some(Box::new(added));
+        state.facts.cors = Some(Box::new(response_headers));
         // A preflight request has no credentials, so it must not reach the steps that ask for them.
         if is_preflight && state.resolve(VariableId::MESSAGE) == VariableId::REQUEST {
             state.set_message(VariableId::RESPONSE, HttpMessage::response(StatusCode::OK));
@@ -207,11 +207,12 @@ fn allowed_origin<'a>(list: &str, origin: &'a str) -> Option<&'a str> {
 
 /// Reports the vendor's errors of deployment. A text with variables is known only in a request.
 fn validate_settings(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
-    let plain = |name: &str| element.child_text(name).filter(|text| !text.contains('{'));
+    let literal_text = |name: &str| element.child_text(name).filter(|text| !text.contains('{'));
     let is_method = |name: &str| Method::from_bytes(name.trim().as_bytes()).is_ok();
-    let has_methods = plain("AllowMethods")
+    let are_methods_valid = literal_text("AllowMethods")
         .is_none_or(|list| list.trim_end_matches(',').split(',').all(is_method));
-    let has_age = plain("MaxAge").is_none_or(|age| age.parse::<i64>().is_ok_and(|age| age >= -1));
+    let is_max_age_valid =
+        literal_text("MaxAge").is_none_or(|age| age.parse::<i64>().is_ok_and(|age| age >= -1));
     let is_short = |name: &str| {
         element
             .child_text(name)
@@ -225,12 +226,12 @@ fn validate_settings(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
             "it needs AllowOrigins",
         ),
         (
-            has_methods,
+            are_methods_valid,
             "InvalidHTTPMethods",
             "AllowMethods needs methods with commas between them",
         ),
         (
-            has_age,
+            is_max_age_valid,
             "InvalidMaxAge",
             "MaxAge needs a number of seconds, or -1",
         ),

@@ -27,7 +27,7 @@ impl VerifyApiKey {
             .child("APIKey")
             .and_then(|key| key.attribute("ref"))
             .unwrap_or("request.queryparam.apikey");
-        KnownClient::declare_variables(&compiler.step, &mut compiler.names);
+        KnownClient::declare_variables(&compiler.policy_name, &mut compiler.names);
 
         let mut keys = BTreeMap::new();
         for ApiKey {
@@ -41,7 +41,7 @@ impl VerifyApiKey {
             let Some(key) = key.text().map(str::to_owned) else {
                 continue;
             };
-            let proxy = compiler.owner.strip_suffix('/').unwrap_or_default();
+            let proxy = compiler.proxy_prefix.strip_suffix('/').unwrap_or_default();
             if proxies.is_some_and(|names| !names.iter().any(|name| name == proxy)) {
                 continue;
             }
@@ -161,7 +161,7 @@ impl BasicAuthentication {
         let encodes = !element
             .child_text("Operation")
             .is_some_and(|operation| operation.eq_ignore_ascii_case("decode"));
-        let mut register = |name: &str| {
+        let mut credential_variable = |name: &str| {
             let reference = element
                 .child(name)
                 .and_then(|child| child.attribute("ref"))
@@ -173,7 +173,7 @@ impl BasicAuthentication {
                 compiler.output(&reference)
             }
         };
-        let (user, password) = (register("User"), register("Password"));
+        let (user, password) = (credential_variable("User"), credential_variable("Password"));
         let header = element.child_text(if encodes { "AssignTo" } else { "Source" });
         let header = header.unwrap_or("request.header.authorization");
 

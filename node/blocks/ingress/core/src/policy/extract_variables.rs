@@ -51,9 +51,9 @@ pub struct ExtractVariables {
     source: VariableId,
     clears_payload: bool,
     ignores_unresolved: bool,
-    texts: Vec<TextPatterns>,
-    json: Vec<(VariableId, JsonSource, ValueType)>,
-    xml: Vec<(VariableId, XmlQuery, XpathType, ValueType)>,
+    text_patterns: Vec<TextPatterns>,
+    json_variables: Vec<(VariableId, JsonSource, ValueType)>,
+    xml_variables: Vec<(VariableId, XmlQuery, XpathType, ValueType)>,
     /// `stopPayloadProcessing`: the extraction from XML ends with the first value.
     stops_at_first_xml_value: bool,
 }
@@ -81,9 +81,9 @@ impl ExtractVariables {
                 .child("Source")
                 .is_some_and(|source| source.attribute_flag("clearPayload", false)),
             ignores_unresolved: element.child_flag("IgnoreUnresolvedVariables", false),
-            texts: Vec::new(),
-            json: Vec::new(),
-            xml: Vec::new(),
+            text_patterns: Vec::new(),
+            json_variables: Vec::new(),
+            xml_variables: Vec::new(),
             stops_at_first_xml_value: element
                 .child("XMLPayload")
                 .is_some_and(|xml| xml.attribute_flag("stopPayloadProcessing", false)),
@@ -94,19 +94,22 @@ impl ExtractVariables {
                 // Editors write these.
                 "JSONPayload" | "XMLPayload" if child.is_blank() => {}
                 "JSONPayload" => policy
-                    .json
+                    .json_variables
                     .extend(parse_json_variables(child, &prefix, compiler)),
                 "XMLPayload" => policy
-                    .xml
+                    .xml_variables
                     .extend(parse_xml_variables(child, &prefix, compiler)),
                 _ => policy
-                    .texts
+                    .text_patterns
                     .extend(parse_patterns(child, &prefix, compiler)),
             }
         }
 
-        if policy.texts.is_empty() && policy.json.is_empty() && policy.xml.is_empty() {
-            let step = compiler.step.clone();
+        if policy.text_patterns.is_empty()
+            && policy.json_variables.is_empty()
+            && policy.xml_variables.is_empty()
+        {
+            let step = compiler.policy_name.clone();
             compiler
                 .problems
                 .error_with_code("NothingToExtract", format!("{step} extracts nothing"));
@@ -140,13 +143,13 @@ impl ExtractVariables {
 
     fn extract(&self, step: &str, state: &mut FlowState) -> Result<(), FlowFault> {
         let fault = |code: &str, text: String| Err(FlowFault::for_step(KIND, code, text));
-        for texts in &self.texts {
-            for (variable, value) in texts.find(self.source, state)? {
+        for patterns in &self.text_patterns {
+            for (variable, value) in patterns.find(self.source, state)? {
                 state.set(variable, value);
             }
         }
 
-        if self.json.is_empty() && self.xml.is_empty() {
+        if self.json_variables.is_empty() && self.xml_variables.is_empty() {
             return Ok(());
         }
 
@@ -184,7 +187,7 @@ impl ExtractVariables {
     }
 
     fn extract_json(&self, body: &str, state: &mut FlowState) -> Result<(), ExtractError> {
-        if self.json.is_empty() {
+        if self.json_variables.is_empty() {
             return Ok(());
         }
 
@@ -193,7 +196,7 @@ impl ExtractVariables {
             return Ok(());
         };
 
-        for (variable, source, value_type) in &self.json {
+        for (variable, source, value_type) in &self.json_variables {
             let text = match source {
                 JsonSource::Query(query) => query.find_text(&document, JsonResult::All),
                 JsonSource::Template(path) => {
@@ -212,7 +215,7 @@ impl ExtractVariables {
     }
 
     fn extract_xml(&self, body: &str, state: &mut FlowState) -> Result<(), ExtractError> {
-        if self.xml.is_empty() {
+        if self.xml_variables.is_empty() {
             return Ok(());
         }
 
@@ -221,7 +224,7 @@ impl ExtractVariables {
             return Ok(());
         };
 
-        for (variable, query, xpath_type, value_type) in &self.xml {
+        for (variable, query, xpath_type, value_type) in &self.xml_variables {
             if let Some(text) = query.find_text(&document, *xpath_type) {
                 state.set(*variable, value_type.cast(text)?);
                 if self.stops_at_first_xml_value {
@@ -323,23 +326,23 @@ fn parse_xml_variables(
             continue;
         };
 
-        let kind = variable.attribute("type");
+        let type_name = variable.attribute("type");
         match XmlQuery::parse(path, &namespaces) {
-            Ok(query) if kind == Some("nodeset") && !query.finds_nodes => {
+            Ok(query) if type_name == Some("nodeset") && !query.finds_nodes => {
                 let text = format!("line {}: {path} finds no nodes", variable.line);
                 compiler
                     .problems
                     .error_with_code("CannotBeConvertedToNodeset", text);
             }
             Ok(query) => {
-                let xpath_type = if kind == Some("nodeset") {
+                let xpath_type = if type_name == Some("nodeset") {
                     XpathType::Nodes
                 } else {
                     XpathType::Text
                 };
                 let id = compiler.names.output(&format!("{prefix}{name}"));
                 compiler.names.is_costly |= query.is_costly;
-                values.push((id, query, xpath_type, ValueType::parse(kind)));
+                values.push((id, query, xpath_type, ValueType::parse(type_name)));
             }
             Err(reason) => compiler.problems.error_with_code(
                 "XPathCompilationFailed",

@@ -32,10 +32,10 @@ impl FailureVariables {
         use FaultDetail::{Cause, Name, Occurred, QualifiedName};
 
         let kind = policy.name.to_ascii_lowercase();
-        let root = vendor_prefix(&policy.name).unwrap_or(&kind);
+        let prefix = vendor_prefix(&policy.name).unwrap_or(&kind);
         let mut failed = vec![
             compiler.policy_variable(&kind, "failed"),
-            compiler.policy_variable(root, "failed"),
+            compiler.policy_variable(prefix, "failed"),
         ];
         failed.dedup();
 
@@ -43,7 +43,7 @@ impl FailureVariables {
             .child_text("Operation")
             .unwrap_or(&policy.name)
             .starts_with("Verify");
-        let detail_names: &[_] = match root {
+        let detail_names: &[_] = match prefix {
             "oauthV2" if verifies => &[("fault.name", QualifiedName), ("fault.cause", Cause)],
             "oauthV2" | "OASValidation" => &[("fault.name", Name), ("fault.cause", Cause)],
             "jwt" => &[("error", Name)],
@@ -51,12 +51,12 @@ impl FailureVariables {
         };
         let mut details: Vec<_> = detail_names
             .iter()
-            .map(|(name, detail)| (compiler.policy_variable(root, name), *detail))
+            .map(|(name, detail)| (compiler.policy_variable(prefix, name), *detail))
             .collect();
 
         let type_failed = compiler.output(&format!(
             "{}.failed",
-            if root == "jwt" { "JWT" } else { root }
+            if prefix == "jwt" { "JWT" } else { prefix }
         ));
         if super::checks::KINDS.contains(&policy.name.as_str()) {
             failed.push(type_failed);

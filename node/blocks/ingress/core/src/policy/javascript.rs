@@ -57,7 +57,7 @@ impl JavascriptPolicy {
         files.push(match (element.child_text("ResourceURL"), source) {
             (Some(url), _) => load_script(url, &mut survey, compiler),
             (None, Some(source)) => parse_script(
-                &format!("{}.js", compiler.step),
+                &format!("{}.js", compiler.policy_name),
                 &source.text,
                 &mut survey,
                 compiler,
@@ -135,8 +135,8 @@ impl JavascriptPolicy {
         let program = self.program.clone();
         let variables = shared_state.clone();
         let work = Box::new(
-            move |realm: &mut dyn ScriptEngine, runner: Rc<dyn ScriptRunner>| {
-                realm.run(&program, Rc::new(FlowHost::new(variables, runner)))
+            move |engine: &mut dyn ScriptEngine, runner: Rc<dyn ScriptRunner>| {
+                engine.run(&program, Rc::new(FlowHost::new(variables, runner)))
             },
         );
         let result = outside.run_script(ScriptStep { time_limit, work }).await;
@@ -310,7 +310,7 @@ fn declare_script_usage(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>
 /// which the node must load in advance.
 fn may_name_content(prefix: &str) -> bool {
     let is_in_head = prefix.contains(".header.") || prefix.contains(".queryparam.");
-    let owners = [
+    let content_roots = [
         "request.",
         "response.",
         "message.",
@@ -318,9 +318,9 @@ fn may_name_content(prefix: &str) -> bool {
         "propertyset.",
     ];
     !is_in_head
-        && owners
+        && content_roots
             .iter()
-            .any(|owner| owner.starts_with(prefix) || prefix.starts_with(*owner))
+            .any(|root| root.starts_with(prefix) || prefix.starts_with(*root))
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ enum MapOperation {
 /// A compiled `KeyValueMapOperations` policy.
 #[derive(Debug, Clone)]
 pub struct KeyValueMapPolicy {
-    store: TextOrRef,
+    map_name: TextOrRef,
     scope: String,
     /// The operations, each with the parts of its key.
     operations: Vec<(Vec<TextOrRef>, MapOperation)>,
@@ -51,14 +51,14 @@ impl KeyValueMapPolicy {
         };
         let store = TextOrRef::parse(element.child("MapName").unwrap_or(&default_name), compiler);
         let scope = match element.child_text("Scope").unwrap_or("environment") {
-            "apiproxy" => compiler.owner.clone(),
-            "policy" => format!("{}{}", compiler.owner, compiler.step),
+            "apiproxy" => compiler.proxy_prefix.clone(),
+            "policy" => format!("{}{}", compiler.proxy_prefix, compiler.policy_name),
             _ => String::new(),
         };
 
         let mut operations = Vec::new();
         for child in &element.children {
-            let action = match &*child.name {
+            let operation = match &*child.name {
                 "Get" => MapOperation::Get {
                     target: compiler.output(child.attribute("assignTo").unwrap_or_default()),
                     index: child
@@ -85,7 +85,7 @@ impl KeyValueMapPolicy {
                 .flat_map(|key| key.children_named("Parameter"));
             operations.push((
                 keys.map(|key| TextOrRef::parse(key, compiler)).collect(),
-                action,
+                operation,
             ));
         }
 
@@ -109,7 +109,7 @@ impl KeyValueMapPolicy {
         });
 
         Self {
-            store,
+            map_name: store,
             scope,
             operations,
             initial: initial.collect(),
@@ -155,11 +155,11 @@ impl KeyValueMapPolicy {
             )
         };
 
-        for (parts, action) in &self.operations {
+        for (parts, operation) in &self.operations {
             let parts: Vec<String> = parts.iter().map(|part| part.read(state)).collect();
             check_size(&parts, &state.budget)?;
             let key = ScopedKey {
-                store: self.store.read(state),
+                store: self.map_name.read(state),
                 scope: self.scope.clone(),
                 key: parts.join("__"),
             };
@@ -168,7 +168,7 @@ impl KeyValueMapPolicy {
                 key,
             };
 
-            let value = match action {
+            let value = match operation {
                 MapOperation::Get { target, index } => {
                     let stored = outside
                         .map_value(&entry)

@@ -52,17 +52,19 @@ struct QuotaVariables {
 impl QuotaVariables {
     fn declare(allowance: &Allowance, compiler: &mut BundleCompiler<'_>) -> Self {
         let prefixes = std::iter::once("").chain(allowance.classes.as_ref().map(|_| "class."));
-        let identifier = format!("ratelimit.{}.identifier", compiler.step);
+        let identifier = format!("ratelimit.{}.identifier", compiler.policy_name);
         compiler.names.sources.write(&identifier);
 
-        let mut own_variable = |name: &str| compiler.policy_variable("ratelimit", name);
+        let mut policy_variable = |name: &str| compiler.policy_variable("ratelimit", name);
         Self {
             counts: prefixes
-                .map(|prefix| COUNT_VARIABLES.map(|name| own_variable(&format!("{prefix}{name}"))))
+                .map(|prefix| {
+                    COUNT_VARIABLES.map(|name| policy_variable(&format!("{prefix}{name}")))
+                })
                 .collect(),
             identifier,
-            class: own_variable("class"),
-            expiry: own_variable("expiry.time"),
+            class: policy_variable("class"),
+            expiry: policy_variable("expiry.time"),
         }
     }
 }
@@ -180,10 +182,12 @@ impl QuotaPolicy {
         };
 
         let product_config = element.child("UseQuotaConfigInAPIProduct");
-        let step = product_config.and_then(|config| config.attribute("stepName"));
+        let verify_step = product_config.and_then(|config| config.attribute("stepName"));
         let product_config = product_config.and_then(|config| config.child("DefaultConfig"));
         let product_variable = |name: &str| {
-            step.map(|step| format!("verifyapikey.{step}.apiproduct.developer.quota.{name}"))
+            verify_step.map(|verify_step| {
+                format!("verifyapikey.{verify_step}.apiproduct.developer.quota.{name}")
+            })
         };
         let setting = |name: &str| element.child(name).or_else(|| product_config?.child(name));
         let setting_or_product = |name: &str, variable: &str| {
@@ -210,7 +214,7 @@ impl QuotaPolicy {
         Self {
             name: element
                 .child_text("SharedName")
-                .unwrap_or(&compiler.step)
+                .unwrap_or(&compiler.policy_name)
                 .to_owned(),
             allowance,
             interval: TextOrRef::parse(&setting_or_product("Interval", "interval"), compiler),
@@ -220,7 +224,7 @@ impl QuotaPolicy {
             kind,
             mode,
             is_distributed: element.child_flag("Distributed", false),
-            uses_product_config: step.is_some(),
+            uses_product_config: verify_step.is_some(),
             product_counter: product_variable("counter").map(|name| compiler.variable(&name)),
             variables,
         }
@@ -229,7 +233,7 @@ impl QuotaPolicy {
     /// Counts the request and sets the quota variables. Fails with 429 if the quota is exceeded.
     pub async fn run(
         &self,
-        owner: &str,
+        proxy_scope: &str,
         state: &mut FlowState,
         outside: &impl Outside,
     ) -> Result<(), FlowFault> {
@@ -237,7 +241,7 @@ impl QuotaPolicy {
             |text: &TextOrRef, default: u64| text.read(state).trim().parse().unwrap_or(default);
         let allowed = self.allowance.read(state);
         let interval = read_number(&self.interval, 1).max(1);
-        let (kind, window) = current_window(
+        let (kind, window_ms) = current_window(
             self.kind,
             interval,
             &self.unit.read(state),
@@ -248,17 +252,17 @@ impl QuotaPolicy {
             .as_ref()
             .map_or(1, |weight| read_number(weight, 1));
         let identifier = self.read_identifier(state);
-        let key = self.counter_key(owner, &identifier, window);
+        let key = self.counter_key(proxy_scope, &identifier, window_ms);
 
         let response = outside
-            .count(QuotaRequest {
+            .count_quota(QuotaRequest {
                 key,
                 allowed: if self.mode == QuotaMode::CountOnly {
                     u64::MAX
                 } else {
                     allowed
                 },
-                window,
+                window: window_ms,
                 kind,
                 weight: if self.mode == QuotaMode::EnforceOnly {
                     0
@@ -312,19 +316,19 @@ impl QuotaPolicy {
             .unwrap_or_else(|| "_default".to_owned())
     }
 
-    fn counter_key(&self, owner: &str, identifier: &str, window: u64) -> ScopedKey {
+    fn counter_key(&self, proxy_scope: &str, identifier: &str, window_ms: u64) -> ScopedKey {
         // Clients of different products may share an identifier, although their windows have
         // different lengths.
         let counter = bounded_identifier(identifier);
         let counter = if self.uses_product_config {
-            format!("{counter} {window}")
+            format!("{counter} {window_ms}")
         } else {
             counter
         };
 
         ScopedKey {
             store: self.name.clone(),
-            scope: owner.to_owned(),
+            scope: proxy_scope.to_owned(),
             key: counter,
         }
     }

@@ -62,7 +62,7 @@ impl OAuthPolicy {
             compiler
                 .names
                 .sources
-                .write_family(format!("{root}.{}.", compiler.step));
+                .write_family(format!("{root}.{}.", compiler.policy_name));
         }
 
         match &*element.name {
@@ -92,7 +92,7 @@ impl OAuthPolicy {
 /// Parses an `OAuthV2` policy according to its `<Operation>`.
 fn parse_operation(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<OAuthPolicy> {
     report_ignored_elements(element, compiler);
-    KnownClient::declare_variables(&compiler.step, &mut compiler.names);
+    KnownClient::declare_variables(&compiler.policy_name, &mut compiler.names);
     compiler.names.sources.write("apigee.access_token");
 
     let name = element.child_text("Operation").unwrap_or_default();

@@ -63,7 +63,7 @@ impl RaiseFault {
         };
 
         if response.content == MessageContent::Absent && !self.has_payload {
-            response.content = default_fault.message().content;
+            response.content = default_fault.to_response().content;
             response
                 .headers
                 .entry(CONTENT_TYPE)

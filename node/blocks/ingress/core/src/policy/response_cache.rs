@@ -35,8 +35,8 @@ pub struct ResponseCache {
     key: CacheKey,
     expiry: Option<CacheExpiry>,
     default_ttl: Duration,
-    skips_lookup: Option<FlowCondition>,
-    skips_population: Option<FlowCondition>,
+    skip_lookup_condition: Option<FlowCondition>,
+    skip_population_condition: Option<FlowCondition>,
     excludes_errors: bool,
     uses_accept: bool,
     uses_cache_headers: bool,
@@ -78,15 +78,15 @@ impl ResponseCache {
                 ..XmlElement::default()
             })
         };
-        let skips_lookup = parse_condition("SkipCacheLookup");
-        let skips_population = parse_condition("SkipCachePopulation");
+        let skip_lookup_condition = parse_condition("SkipCacheLookup");
+        let skip_population_condition = parse_condition("SkipCachePopulation");
 
         Self {
             key: CacheKey::parse(element, compiler),
             expiry: settings.and_then(|settings| CacheExpiry::parse(settings, compiler)),
             default_ttl: default_ttl(element, compiler),
-            skips_lookup,
-            skips_population,
+            skip_lookup_condition,
+            skip_population_condition,
             excludes_errors: element.child_flag("ExcludeErrorResponse", true),
             uses_accept: element.child_flag("UseAcceptHeader", false),
             uses_cache_headers: element.child_flag("UseResponseCacheHeaders", false),
@@ -108,9 +108,9 @@ impl ResponseCache {
     ) -> Result<(), FlowFault> {
         let is_request = state.resolve(VariableId::MESSAGE) == VariableId::REQUEST;
         let skip_condition = if is_request {
-            &self.skips_lookup
+            &self.skip_lookup_condition
         } else {
-            &self.skips_population
+            &self.skip_population_condition
         };
         let is_skipped = match skip_condition {
             Some(condition) => condition.may_hold(state)?,
@@ -132,7 +132,7 @@ impl ResponseCache {
                 scope,
                 ..key
             };
-            outside.cache(key, FlowValue::Message(Box::new(entry)), ttl);
+            outside.put_in_cache(key, FlowValue::Message(Box::new(entry)), ttl);
         }
         Ok(())
     }
@@ -156,7 +156,7 @@ impl ResponseCache {
     ///
     /// This is kept in the entry's `path`, which a response does not use, so that `InvalidateCache`
     /// can still name the key.
-    fn owner(&self, state: &FlowState) -> String {
+    fn entry_origin(&self, state: &FlowState) -> String {
         let proxy = &state.facts.proxy;
         if self.key.is_endpoint_scoped() {
             format!("{} {}", proxy.revision, proxy.endpoint)
@@ -179,7 +179,7 @@ impl ResponseCache {
             }
             other => (None, other.is_some()),
         };
-        let entry = entry.filter(|entry| entry.path == self.owner(state));
+        let entry = entry.filter(|entry| entry.path == self.entry_origin(state));
 
         state.set(self.has_hit, entry.is_some());
         state.set(self.is_invalid, is_invalid);
@@ -237,7 +237,7 @@ impl ResponseCache {
             .unwrap_or(self.default_ttl);
 
         let mut entry = HttpMessage {
-            path: self.owner(state),
+            path: self.entry_origin(state),
             ..response.clone()
         };
         // Other clients must get neither the session of this one, nor the headers that a route

@@ -23,7 +23,7 @@ use crate::variable::state::HeldKind;
 use crate::variable::{FlowState, VariableId};
 
 pub const KIND: &str = "servicecallout";
-const TITLE: (&str, &str) = (KIND, "ServiceCallout");
+const KIND_AND_TITLE: (&str, &str) = (KIND, "ServiceCallout");
 /// The time limit of a callout without `<Timeout>`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(55);
 /// The variable with the body of the latest response. The vendor's samples read it, although the
@@ -80,11 +80,11 @@ impl ServiceCallout {
 
         let timeout = parse_timeout(element, compiler);
         let connection = TargetConnection::parse(element, compiler);
-        let step = format!("{}{}", compiler.owner, compiler.step);
+        let qualified_name = format!("{}{}", compiler.proxy_prefix, compiler.policy_name);
         let options = compiler
             .environment
             .callouts
-            .get(&step)
+            .get(&qualified_name)
             .cloned()
             .unwrap_or_default();
         let scratch = compiler.output("servicecallout.request");
@@ -107,7 +107,7 @@ impl ServiceCallout {
                 expected_name: compiler.policy_variable(KIND, "expectedcn"),
                 breaker: compiler.policy_variable(KIND, "breaker"),
             },
-            guard: Arc::new(CalloutGuard::new(step, options)),
+            guard: Arc::new(CalloutGuard::new(qualified_name, options)),
             choices: compiler.environment.choices.clone(),
         })
     }
@@ -145,7 +145,7 @@ impl ServiceCallout {
         let variable = self.request_variable(step, state)?;
         self.changes
             .apply(variable, state)
-            .map_err(|error| error.into_fault(TITLE, step))?;
+            .map_err(|error| error.into_fault(KIND_AND_TITLE, step))?;
         let message = state
             .message(variable)
             .cloned()
@@ -373,7 +373,7 @@ fn parse_timeout(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Opt
         .filter(|time| *time > 0)
         .map(Duration::from_millis);
     if timeout.is_none() {
-        let step = compiler.step.clone();
+        let step = compiler.policy_name.clone();
         compiler.problems.error_with_code(
             "InvalidTimeoutValue",
             format!("Invalid timeout value in Step {step}"),

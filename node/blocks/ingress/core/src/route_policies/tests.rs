@@ -223,7 +223,7 @@ fn a_route_takes_only_its_networks_and_as_many_calls_as_its_cap() {
     let RouteDestination::Endpoint(target) = &proxy.endpoints[0].routes[0].target else {
         panic!("no target")
     };
-    let running = target.cap.as_ref().unwrap().try_acquire();
+    let running = target.concurrency_cap.as_ref().unwrap().try_acquire();
     assert_eq!(ask(&proxy), 503);
     drop(running);
     assert_eq!([ask(&proxy), ask(&proxy)], [200, 200]);

@@ -65,7 +65,7 @@ impl CallAuthentication {
     /// # Errors
     ///
     /// There is no token for this call, or the name or the token is not valid in a header.
-    pub fn add(&self, header: &str, call: &mut OutboundCall) -> Result<(), CallError> {
+    pub fn set_token(&self, header: &str, call: &mut OutboundCall) -> Result<(), CallError> {
         let token = self.token_for(call).and_then(EnvironmentValue::text);
         let value = token.and_then(|token| header_value(&format!("Bearer {}", token.trim())).ok());
         let (Ok(name), Some(mut value)) = (HeaderName::from_bytes(header.as_bytes()), value) else {

@@ -78,7 +78,7 @@ impl HttpConnection {
             .filter(|balancer| !balancer.is_blank());
         let address = match (element.child_text("URL"), balancer) {
             (Some(_), Some(_)) => {
-                let step = compiler.step.clone();
+                let step = compiler.policy_name.clone();
                 compiler
                     .problems
                     .error(format!("{step} has both a URL and a LoadBalancer"));
@@ -89,7 +89,7 @@ impl HttpConnection {
                 parse_load_balancer(balancer, element, tls.as_ref(), compiler)?
             }
             (None, None) => {
-                let step = compiler.step.clone();
+                let step = compiler.policy_name.clone();
                 compiler
                     .problems
                     .error_with_code("URLMissing", format!("URL is missing in Step {step}"));
@@ -110,7 +110,7 @@ impl HttpConnection {
 
         if let Some(reason) = element
             .child_text("URL")
-            .and_then(|url| connection.refusal_for_template(url))
+            .and_then(|url| connection.tls_refusal_for_template(url))
         {
             let line = element.child("URL").map_or(element.line, |url| url.line);
             compiler.problems.error(format!("line {line}: {reason}"));
@@ -119,17 +119,17 @@ impl HttpConnection {
     }
 
     /// Returns the reason if the TLS settings forbid calling this URL.
-    pub fn refusal(&self, url: &TargetUrl) -> Option<&'static str> {
+    pub fn tls_refusal(&self, url: &TargetUrl) -> Option<&'static str> {
         let CallDestination::Http { is_tls, host, .. } = &url.destination else {
             return None;
         };
         self.tls.as_ref()?.refusal(*is_tls, Some(host.as_str()))
     }
 
-    /// Applies [`HttpConnection::refusal`] to a URL whose host may contain variables.
-    fn refusal_for_template(&self, url: &str) -> Option<&'static str> {
+    /// Applies [`HttpConnection::tls_refusal`] to a URL whose host may contain variables.
+    fn tls_refusal_for_template(&self, url: &str) -> Option<&'static str> {
         match TargetUrl::parse(url, true, None) {
-            Ok(url) => self.refusal(&url),
+            Ok(url) => self.tls_refusal(&url),
             Err(_) if url.to_ascii_lowercase().starts_with("http://") => {
                 self.tls.as_ref()?.refusal(false, None)
             }

@@ -34,7 +34,7 @@ impl TargetConnection {
     /// Parses the HTTP or local connection. Reports a problem and returns `None` if there is no
     /// valid one.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
-        let step = compiler.step.clone();
+        let step = compiler.policy_name.clone();
         if let Some(local) = element.child("LocalTargetConnection") {
             warn_of_properties(local, compiler.problems);
         }

@@ -11,7 +11,7 @@ use super::open_callbacks::OpenCallbacks;
 use super::retained::RetainedNames;
 use super::url_template::UrlError;
 use super::{ConnectionAddress, ConnectionProperties, HttpConnection, LoadBalancer, TargetUrl};
-use crate::message::{HttpMessage, MessageContent, id_and_method, strip_connection};
+use crate::message::{HttpMessage, MessageContent, split_actor_path, strip_connection};
 use crate::outside::{CallDestination, CallError, OutboundCall, Outside, ResponseUse, TlsChoice};
 use crate::template::UnresolvedVariable;
 use crate::variable::FlowState;
@@ -155,7 +155,7 @@ impl HttpConnection {
             },
         };
         if let PreparedAddress::Url(url) = &address
-            && let Some(reason) = self.refusal(url)
+            && let Some(reason) = self.tls_refusal(url)
         {
             return Err(PrepareError::Invalid(reason.to_owned()));
         }
@@ -364,8 +364,8 @@ impl PreparedCall<'_> {
 
         loop {
             let remaining_ms = until_ms.saturating_sub(clock.now());
-            let is_in_time = remaining_ms > 0 || tried.is_empty();
-            let next_server = if is_in_time {
+            let may_attempt = remaining_ms > 0 || tried.is_empty();
+            let next_server = if may_attempt {
                 balancer.begin(clock.instant(), &tried)
             } else {
                 None
@@ -450,7 +450,7 @@ impl PreparedCall<'_> {
         if let CallDestination::Actor { id, .. } = &mut call.destination
             && id.is_empty()
         {
-            (*id, call.message.path) = id_and_method(call.message.path.trim_start_matches('/'))
+            (*id, call.message.path) = split_actor_path(call.message.path.trim_start_matches('/'))
                 .unwrap_or_else(|| (String::new(), "/".to_owned()));
             call.opens_callback = self
                 .open_callbacks
@@ -458,7 +458,7 @@ impl PreparedCall<'_> {
         }
 
         if let Some((tokens, header)) = &self.authentication {
-            tokens.add(header, &mut call)?;
+            tokens.set_token(header, &mut call)?;
         }
         Ok(call)
     }

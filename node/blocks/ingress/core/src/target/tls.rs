@@ -41,18 +41,20 @@ impl TlsSettings {
     pub fn parse(info: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         let enabled = parse_switch(info, "Enabled", true, compiler);
         let is_enforced = parse_switch(info, "Enforce", true, compiler) == Some(true);
-        let is_client = parse_switch(info, "ClientAuthEnabled", true, compiler) == Some(true);
+        let uses_client_auth =
+            parse_switch(info, "ClientAuthEnabled", true, compiler) == Some(true);
         let is_unverified =
             parse_switch(info, "IgnoreValidationErrors", false, compiler) == Some(true);
 
         let mut template = |name: &str| info.child_text(name).map(|text| compiler.template(text));
         let name = info.child_text("CommonName");
-        let has_checks = is_client || name.is_some() || info.child_text("TrustStore").is_some();
+        let has_checks =
+            uses_client_auth || name.is_some() || info.child_text("TrustStore").is_some();
         let settings = Self {
             is_enabled: is_enforced || enabled == Some(true),
             is_required: is_enforced || enabled.unwrap_or(has_checks),
-            key_store: template("KeyStore").filter(|_| is_client),
-            key_alias: template("KeyAlias").filter(|_| is_client),
+            key_store: template("KeyStore").filter(|_| uses_client_auth),
+            key_alias: template("KeyAlias").filter(|_| uses_client_auth),
             trust_store: template("TrustStore"),
             expected_name: name.filter(|name| !name.contains('*')).map(str::to_owned),
             host_pattern: name

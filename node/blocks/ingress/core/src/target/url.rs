@@ -1,6 +1,6 @@
 //! The URL of a call, and what the message adds to it.
 
-use crate::message::{HttpMessage, PathSuffix, id_and_method};
+use crate::message::{HttpMessage, PathSuffix, split_actor_path};
 use crate::outside::{CallDestination, ProxyChoice, TlsChoice};
 
 /// The URL of a target or a callout, split into destination, path and query.
@@ -173,7 +173,7 @@ fn parse_cluster_target(kind: &str, path: &str) -> Option<(CallDestination, Stri
             },
             String::new(),
         )),
-        "actor" => id_and_method(rest)
+        "actor" => split_actor_path(rest)
             .map(|(id, method)| (CallDestination::Actor { kind: name, id }, method)),
         _ => None,
     }

@@ -9,7 +9,7 @@ use http::HeaderMap;
 
 use super::FlowValue;
 use crate::concurrency::ConcurrencyPermit;
-use crate::message::id_and_method;
+use crate::message::split_actor_path;
 use crate::message::unclear_path::UnclearPath;
 
 /// A source of time and randomness, which this pure crate does not have itself.
@@ -260,11 +260,11 @@ fn target_reader(name: &str) -> Option<ContextReader> {
                 .map(|network| network.to_string().into())
         },
         "ingress.actor.id" => |facts, _| {
-            let (id, _) = id_and_method(facts.path_suffix.trim_start_matches('/'))?;
+            let (id, _) = split_actor_path(facts.path_suffix.trim_start_matches('/'))?;
             Some(id.into())
         },
         "ingress.actor.method" => |facts, _| {
-            let (_, method) = id_and_method(facts.path_suffix.trim_start_matches('/'))?;
+            let (_, method) = split_actor_path(facts.path_suffix.trim_start_matches('/'))?;
             Some(method.into())
         },
         "route.name" => |facts, _| facts.route.as_ref().and_then(|(name, _)| text(name)),

@@ -27,7 +27,7 @@ pub struct FlowState {
     /// Variables that the proxy does not mention, because a script has computed their names.
     unlisted: BTreeMap<String, FlowValue>,
     /// The message that the variable `message` means at the moment.
-    ambient: VariableId,
+    current_message: VariableId,
     pub facts: FlowFacts,
     pub clock: Arc<dyn FlowClock>,
     /// What the steps and conditions of this request may still use.
@@ -59,7 +59,7 @@ impl FlowState {
             names,
             values,
             unlisted: BTreeMap::new(),
-            ambient: VariableId::REQUEST,
+            current_message: VariableId::REQUEST,
             facts,
             clock,
             budget,
@@ -119,13 +119,16 @@ impl FlowState {
     }
 
     /// Sets the message that the variable `message` means.
-    pub fn set_ambient(&mut self, message: VariableId) {
-        self.ambient = message;
+    pub fn set_current_message(&mut self, message: VariableId) {
+        self.current_message = message;
     }
 
     /// The vendor's name for the endpoint and the direction whose steps run.
     pub fn phase(&self) -> &'static str {
-        match (self.facts.is_at_target, self.ambient == VariableId::REQUEST) {
+        match (
+            self.facts.is_at_target,
+            self.current_message == VariableId::REQUEST,
+        ) {
             _ if self.facts.is_error => "ERROR",
             (false, true) => "PROXY_REQ_FLOW",
             (true, true) => "TARGET_REQ_FLOW",
@@ -137,7 +140,7 @@ impl FlowState {
     /// Replaces `message` by the message that it means at the moment.
     pub fn resolve(&self, id: VariableId) -> VariableId {
         if id == VariableId::MESSAGE {
-            self.ambient
+            self.current_message
         } else {
             id
         }
@@ -390,7 +393,7 @@ impl FlowState {
     }
 
     /// Masks `secret` in the trace, whichever variable holds it.
-    pub fn hide(&self, secret: &str) {
+    pub fn mask_in_trace(&self, secret: &str) {
         if let Some(accesses) = &self.accesses {
             accesses.lock().remember_secret(secret);
         }

@@ -30,7 +30,7 @@ impl ManagementApi<'_> {
 
         let text = revision.to_string();
         let kind_text = kind_name(kind);
-        self.store(
+        self.write_registry(
             Verb::Put,
             &["deployments", environment_name, kind_text, name],
             &[("revision", &text)],
@@ -46,12 +46,12 @@ impl ManagementApi<'_> {
                     && bundle.environment == environment_name
             };
             let mut changes = self.deployments.changes();
-            let is_served = changes.wait_for(|_| {
+            let until_served = changes.wait_for(|_| {
                 let served = self.deployments.served();
                 served.deployed.iter().any(is_this_revision)
             });
             // The deployment is in the log, so it will be served, even if this takes longer.
-            let _ = tokio::time::timeout(SERVE_TIMEOUT, is_served).await;
+            let _ = tokio::time::timeout(SERVE_TIMEOUT, until_served).await;
 
             let served = self.deployments.served();
             let deployed = served
@@ -152,7 +152,7 @@ impl ManagementApi<'_> {
             .map(|revision| ("revision", &**revision))
             .collect();
         let response = self
-            .store(Verb::Delete, &path, &query, Bytes::new())
+            .write_registry(Verb::Delete, &path, &query, Bytes::new())
             .await?;
 
         let before: Option<BundleDeployment> = serde_json::from_slice(&response.body).ok();

@@ -56,10 +56,10 @@ pub(crate) async fn handle(
 
     if api.deployments.is_serving() {
         let mut changes = api.deployments.changes();
-        let is_served = changes
+        let until_served = changes
             .wait_for(|_| api.deployments.served().organization.content.revision >= revision);
         // The change is in the log, so it will be served, even if this takes longer.
-        let _ = tokio::time::timeout(SERVE_TIMEOUT, is_served).await;
+        let _ = tokio::time::timeout(SERVE_TIMEOUT, until_served).await;
     }
 
     // Set-up scripts find a key with `grep`, so each field has a line of its own.
@@ -88,7 +88,7 @@ async fn attempt(
 
     let file = environment.with_managed(&Organization::default());
     let mut written = WrittenEntries::new();
-    let map = to_organization_call(call, &file, &written).map();
+    let map = to_organization_call(call, &file, &written).target_map();
     if let Some((environment_name, key)) = &map {
         written = api
             .maps

@@ -98,13 +98,13 @@ impl ManagementApi<'_> {
     async fn add_revision(&self, files: &BundleFiles, name: &str) -> Result<u32, ManagementError> {
         let kind = kind_name(files.kind);
         let created = self
-            .store(Verb::Post, &["bundles", kind, name], &[], Bytes::new())
+            .write_registry(Verb::Post, &["bundles", kind, name], &[], Bytes::new())
             .await?;
         let revision: String = serde_json::from_slice(&created.body).unwrap_or_default();
 
         let path = ["bundles", kind, name, &revision];
         let writes = files.files.iter().map(|(file, content)| async {
-            self.store(Verb::Put, &path, &[("path", file)], content.clone())
+            self.write_registry(Verb::Put, &path, &[("path", file)], content.clone())
                 .await
         });
         let writes: Vec<_> = writes.collect();
@@ -151,7 +151,7 @@ impl ManagementApi<'_> {
         };
 
         let bundle = ["bundles", kind_name(kind), name, revision];
-        self.store(Verb::Put, &bundle, &[("path", &path)], call.body.clone())
+        self.write_registry(Verb::Put, &bundle, &[("path", &path)], call.body.clone())
             .await?;
         Ok(json!({ "name": part_name }))
     }

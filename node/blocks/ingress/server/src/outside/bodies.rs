@@ -137,7 +137,7 @@ impl RequestOutside {
         let mut plain_headers = headers.clone();
         let decompression = self
             .compute()
-            .run(&self.user, REQUEST_STEPS, move |budget| {
+            .run(&self.compute_share, REQUEST_STEPS, move |budget| {
                 let mut counted_bytes = compressed.len() as u64;
                 let mut memory = Vec::new();
                 let plain = compression::decode(&mut plain_headers, compressed, limit, |bytes| {

@@ -23,15 +23,15 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 impl ScriptOutside for RequestOutside {
     async fn run_script(&self, step: ScriptStep) -> Result<(), ScriptFailure> {
         let ScriptStep { time_limit, work } = step;
-        let user = self.user.clone();
+        let compute_share = self.compute_share.clone();
 
         let admission = async {
-            let cpu = self.ingress.context.tasks.compute().admit(&user);
+            let cpu = self.ingress.context.tasks.compute().admit(&compute_share);
             if self.script.lock().is_some() {
                 return Some((cpu.await.ok()?, self.script.lock().take()?));
             }
 
-            let permits = self.ingress.scripts.acquire_permits(&user).await?;
+            let permits = self.ingress.scripts.acquire_permits(&compute_share).await?;
             Some((
                 cpu.await.ok()?,
                 self.ingress
@@ -49,7 +49,7 @@ impl ScriptOutside for RequestOutside {
 
         let (done, result) = oneshot::channel();
         let step = AdmittedScript {
-            user,
+            user: compute_share,
             work,
             time_limit,
             cpu,

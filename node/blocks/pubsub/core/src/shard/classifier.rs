@@ -65,19 +65,22 @@ impl EventClassifier {
     }
 
     /// Classifies the first events, each with [`EVENT_STEPS`] of its own. It ends when they have
-    /// used the steps of `turn`, and before an event for which the node has no memory at the
+    /// used the steps of `batch_budget`, and before an event for which the node has no memory at the
     /// moment.
-    pub fn classify(&self, events: &[StoredEvent], turn: &WorkBudget) -> ClassifiedEvents {
+    pub fn classify(&self, events: &[StoredEvent], batch_budget: &WorkBudget) -> ClassifiedEvents {
         let mut classes = Vec::new();
         for stored in events {
-            let budget = turn.renewed(EVENT_STEPS);
+            let budget = batch_budget.renewed(EVENT_STEPS);
             let class = self.classify_event(stored, &budget);
             if matches!(class, EventClass::OverBudget(over) if over.is_transient()) {
                 break;
             }
 
             classes.push((stored.position, class));
-            if turn.spend(EVENT_STEPS - budget.steps_left()).is_err() {
+            if batch_budget
+                .spend(EVENT_STEPS - budget.steps_left())
+                .is_err()
+            {
                 break;
             }
         }

@@ -130,7 +130,7 @@ impl GroupInstances {
                 // Lower is better: healthy before failing, then any other before the last one
                 // tried.
                 let risk = |node: NodeId| (self.is_failing(node), Some(node) == failed_at);
-                let is_awaited = |other: NodeId| {
+                let is_worth_waiting_for = |other: NodeId| {
                     let since = self.succeeded_at.get(&other).map_or(due, |at| due.max(*at));
                     let is_only_slow = self.is_failing(node) && self.load(other) > 0;
                     let timeout = if is_only_slow {
@@ -140,7 +140,7 @@ impl GroupInstances {
                     };
                     now.saturating_since(since) < timeout
                 };
-                !nodes.any(|other| risk(other) < risk(node) && is_awaited(other))
+                !nodes.any(|other| risk(other) < risk(node) && is_worth_waiting_for(other))
             }
         }
     }
@@ -168,12 +168,12 @@ impl GroupInstances {
         }
     }
 
-    pub fn begin(&mut self, node: NodeId) {
+    pub fn begin_delivery(&mut self, node: NodeId) {
         *self.in_flight.entry(node).or_default() += 1;
         self.last_used = Some(node);
     }
 
-    pub fn end(&mut self, node: NodeId) {
+    pub fn end_delivery(&mut self, node: NodeId) {
         debug_assert!(
             self.in_flight.contains_key(&node),
             "a delivery ends once, at the instance where it began"
@@ -247,7 +247,7 @@ mod tests {
 
     fn begin(instances: &mut GroupInstances, now: Instant) -> Option<u64> {
         let (node, _) = instances.choose(NextAttempt::First, now)?;
-        instances.begin(node);
+        instances.begin_delivery(node);
         Some(node.0)
     }
 
@@ -322,7 +322,7 @@ mod tests {
         let later = instances.resumes_at(Instant::ZERO).unwrap();
         let chosen = [Instant::ZERO, Instant::ZERO, later, later, later].map(|now| {
             let node = begin(&mut instances, now).unwrap();
-            instances.end(NodeId(node));
+            instances.end_delivery(NodeId(node));
             node
         });
         assert_eq!(chosen, [1, 3, 1, 2, 3]);

@@ -180,12 +180,12 @@ impl RetentionFacts<'_> {
         let ShardProgress { head, groups } = self.progress;
         let mut ops = Vec::new();
 
-        let slowest = groups
+        let slowest_cursor = groups
             .values()
             .map(|progress| progress.cursor)
             .min()
             .unwrap_or(head.first_waiting());
-        let trimmed = slowest
+        let trimmed = slowest_cursor
             .min(self.aged_before.max(self.expired_before))
             .max(head.first);
         if trimmed > head.first {
@@ -193,10 +193,11 @@ impl RetentionFacts<'_> {
         }
 
         let time = retention_time(self.registry, self.topic, *head);
-        if slowest > trimmed && (slowest > head.first_waiting() || head.retained.time != Some(time))
+        if slowest_cursor > trimmed
+            && (slowest_cursor > head.first_waiting() || head.retained.time != Some(time))
         {
             ops.push(TopicOp::Retain {
-                before: slowest,
+                before: slowest_cursor,
                 time,
             });
         }
@@ -207,7 +208,7 @@ impl RetentionFacts<'_> {
                 .map_or(head.first, |progress| progress.cursor)
         });
         let before = cursors.fold(self.expired_before, u64::min);
-        if before > slowest {
+        if before > slowest_cursor {
             ops.push(TopicOp::Purge { before });
         }
 

@@ -318,7 +318,7 @@ impl GroupWindow {
             self.ready.remove(position);
         }
         self.lingers_until = None;
-        self.instances.begin(node);
+        self.instances.begin_delivery(node);
 
         debug_assert!(
             !events
@@ -342,7 +342,7 @@ impl GroupWindow {
         outcomes: Vec<DeliveryOutcome>,
         (now, wall): BothClocks,
     ) {
-        self.instances.end(delivery.node);
+        self.instances.end_delivery(delivery.node);
         self.instances.observe(delivery.node, &outcomes, now);
 
         let mut outcomes = outcomes.into_iter();
@@ -438,7 +438,7 @@ impl GroupWindow {
             self.over_budget.remove(&position);
             self.bytes_in_flight -= self.open.get(&position).map_or(0, |event| event.size);
             match fate {
-                EventFate::Retry(_) => self.unblock(position),
+                EventFate::Retry(_) => self.schedule_if_unblocked(position),
                 EventFate::Park | EventFate::DeadLetter(..) => self.close(position),
             }
         }
@@ -512,7 +512,7 @@ impl GroupWindow {
                 is_isolated,
             },
         );
-        self.unblock(position);
+        self.schedule_if_unblocked(position);
     }
 
     /// Decides whether an event goes to the dead letter `topic`. It is parked if the same
@@ -558,13 +558,13 @@ impl GroupWindow {
             if self.lanes.remove(&(lane, position))
                 && let Some(following) = self.first_in_lane(lane)
             {
-                self.unblock(following);
+                self.schedule_if_unblocked(following);
             }
         }
     }
 
     /// Schedules the event, unless an earlier one with its key or its actor is still open.
-    fn unblock(&mut self, position: u64) {
+    fn schedule_if_unblocked(&mut self, position: u64) {
         let Some(event) = self.open.get(&position) else {
             return;
         };

@@ -29,16 +29,22 @@ pub async fn dispatch(api: &PubsubApi, method: PubsubRpc, call: UnaryCall<'_>) -
 
     match method {
         PubsubRpc::PublishEvent => {
-            unary::handle(limit, message, |request| single(api, &head, span, request)).await
+            unary::handle(limit, message, |request| {
+                publish_single(api, &head, span, request)
+            })
+            .await
         }
         PubsubRpc::BulkPublishEvent => {
-            unary::handle(limit, message, |request| bulk(api, &head, span, request)).await
+            unary::handle(limit, message, |request| {
+                publish_bulk(api, &head, span, request)
+            })
+            .await
         }
         PubsubRpc::SubscribeTopicEvents => wrong_call_type().await,
     }
 }
 
-async fn single(
+async fn publish_single(
     api: &PubsubApi,
     head: &Parts,
     span: &mut Span,
@@ -59,7 +65,7 @@ async fn single(
         .await
 }
 
-async fn bulk(
+async fn publish_bulk(
     api: &PubsubApi,
     head: &Parts,
     span: &mut Span,

@@ -22,7 +22,7 @@ use callboard_dapr::pubsub::bulk::{self, PublishEntry};
 use callboard_dapr::pubsub::component::{MAX_NAME, PubsubComponent, is_valid_name};
 use callboard_dapr::pubsub::envelope::{self, EventMetadata, EventOrigin, OutgoingEvent};
 use callboard_handler::idempotency::{CallerKey, is_idempotency_entry};
-use callboard_handler::large_requests::hold_copies;
+use callboard_handler::large_requests::reserve_metadata_copies;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc::detail::ErrorDetail;
 use callboard_http::trace_context::SpanContext;
@@ -167,7 +167,7 @@ impl<'a> PublishCall<'a> {
             .map_or(Ok(()), |failed| Err(failed.error));
 
         self.api.publishes.record_event(
-            self.labels(),
+            self.component_and_topic(),
             &result,
             clock::monotonic().saturating_since(started_at),
         );
@@ -203,10 +203,11 @@ impl<'a> PublishCall<'a> {
                 fingerprint(entries.iter().map(|entry| &*entry.data)),
             )
         });
-        let _copies = hold_copies(shared.iter(), entries.len())?;
+        let _reserved_memory = reserve_metadata_copies(shared.iter(), entries.len())?;
         let (ids, events) = self.build_events(entries, &shared)?;
-        let key =
-            caller_key.map(|(caller_key, data)| self.idempotency_key(&caller_key, &data, &events));
+        let key = caller_key.map(|(caller_key, data_digest)| {
+            self.idempotency_key(&caller_key, &data_digest, &events)
+        });
 
         let mut unstored = if events.is_empty() {
             Vec::new()
@@ -226,7 +227,7 @@ impl<'a> PublishCall<'a> {
         failed.sort_unstable_by_key(|(index, _)| *index);
         let elapsed = clock::monotonic().saturating_since(started_at);
         self.api.publishes.record_batch(
-            self.labels(),
+            self.component_and_topic(),
             ids.len().saturating_sub(failed.len()),
             failed.len(),
             elapsed,
@@ -243,7 +244,7 @@ impl<'a> PublishCall<'a> {
 
     /// Builds the error for invalid entries of a bulk publish.
     pub(super) fn bulk_error(&self, error: &bulk::Error) -> ApiError {
-        let (pubsub, topic) = self.labels();
+        let (pubsub, topic) = self.component_and_topic();
         let target = format!("for topic {topic} pubsub {pubsub}");
         let (reason, message) = match error {
             bulk::Error::Json(_) => (
@@ -331,20 +332,20 @@ impl<'a> PublishCall<'a> {
 
     /// Derives the stored idempotency key of a publish.
     ///
-    /// `data` is the digest of the data of all events. Apart from it, only the partition keys enter
+    /// `data_digest` is the digest of the data of all events. Apart from it, only the partition keys enter
     /// the fingerprint, because they choose the shards. SDKs generate new ids and traces for each
     /// attempt.
     fn idempotency_key(
         &self,
         caller_key: &CallerKey<'_>,
-        data: &str,
+        data_digest: &str,
         events: &[OutgoingEvent],
     ) -> IdempotencyKey {
         let config = &self.api.node.config;
         let parts = events
             .iter()
             .map(|event| event.key.as_deref().unwrap_or_default())
-            .chain([data]);
+            .chain([data_digest]);
         caller_key.for_request(
             &config.app_id,
             parts.map(str::as_bytes),
@@ -502,12 +503,20 @@ impl<'a> PublishCall<'a> {
 
     /// Builds the operation that publishes the events in a command of this actor or bucket.
     ///
-    /// Its shard is in the same partition as `key`, even after a split. So later events of the same
+    /// Its shard is in the same partition as `storage_key`, even after a split. So later events of the same
     /// key cannot overtake these.
-    pub fn colocated_publish_op(&self, key: &ActorKey, events: Vec<OutgoingEvent>) -> ActorOp {
-        let shard = self
-            .topic_key()
-            .shard(self.api.actors.partitions().map().colocated_shard(key));
+    pub fn colocated_publish_op(
+        &self,
+        storage_key: &ActorKey,
+        events: Vec<OutgoingEvent>,
+    ) -> ActorOp {
+        let shard = self.topic_key().shard(
+            self.api
+                .actors
+                .partitions()
+                .map()
+                .colocated_shard(storage_key),
+        );
         publish_op(shard, &self.component.settings, events, clock::wall())
     }
 
@@ -530,7 +539,7 @@ impl<'a> PublishCall<'a> {
     }
 
     fn origin<'b>(&'b self, (traceparent, tracestate): &'b (String, String)) -> EventOrigin<'b> {
-        let (pubsub, topic) = self.labels();
+        let (pubsub, topic) = self.component_and_topic();
         EventOrigin {
             app_id: &self.api.node.config.app_id,
             pubsub,
@@ -543,7 +552,7 @@ impl<'a> PublishCall<'a> {
     }
 
     /// The names of the component and the topic.
-    fn labels(&self) -> (&str, &str) {
+    fn component_and_topic(&self) -> (&str, &str) {
         (&self.component.name, self.topic)
     }
 
@@ -566,7 +575,7 @@ impl<'a> PublishCall<'a> {
                 )
             }
             envelope::Error::OverBudget(over) => return (*over).into(),
-            envelope::Error::NoCloudEvent(_) => (
+            envelope::Error::InvalidCloudEvent(_) => (
                 ApiCode::PubsubCloudEvent,
                 "DAPR_PUBSUB_CLOUD_EVENT_CREATION",
                 "cannot create cloudevent".to_owned(),
@@ -583,7 +592,7 @@ impl<'a> PublishCall<'a> {
     }
 
     fn error(&self, message: impl Display) -> ApiError {
-        let (pubsub, topic) = self.labels();
+        let (pubsub, topic) = self.component_and_topic();
         publish_error(pubsub, topic, message)
     }
 }

@@ -2,7 +2,7 @@
 
 use callboard_admin::topics::{ConsumerGroupLine, TopicLine, TopicList};
 use callboard_base::clock;
-use callboard_telemetry::metrics::{computed, computed_by};
+use callboard_telemetry::metrics::{computed, computed_with_labels};
 use prometheus::proto::MetricFamily;
 use prometheus::proto::MetricType::{COUNTER, GAUGE};
 
@@ -50,7 +50,7 @@ fn topic_labels(line: &TopicLine) -> [(&'static str, String); 3] {
 
 fn topic_gauges(topics: &[TopicLine]) -> Vec<MetricFamily> {
     let per_topic = |name: &str, help: &str, value: fn(&TopicLine) -> u64| {
-        computed_by(
+        computed_with_labels(
             GAUGE,
             name,
             help,
@@ -115,7 +115,7 @@ fn consumer_group_gauges(topics: &[TopicLine], now: i64) -> Vec<MetricFamily> {
                 ));
             }
         }
-        computed_by(GAUGE, name, help, samples)
+        computed_with_labels(GAUGE, name, help, samples)
     };
     let age = |group: &ConsumerGroupLine| {
         let oldest = group

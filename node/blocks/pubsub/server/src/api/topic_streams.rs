@@ -6,7 +6,7 @@
 use callboard_base::compute::ComputePool;
 use callboard_base::tasks::TaskKind;
 use callboard_dapr::pubsub::subscription::{SubscriptionKind, SubscriptionSpec, TopicSubscription};
-use callboard_handler::large_requests::API_USER;
+use callboard_handler::large_requests::API_COMPUTE_USER;
 use callboard_handler::{streams, unary};
 use callboard_http::body::Body;
 use callboard_http::grpc::frame::GrpcMessages;
@@ -34,7 +34,9 @@ pub async fn subscribe(api: &PubsubApi, body: Body) -> Response<Body> {
     let mut messages = GrpcMessages::new(body, api.node.config.http.max_body);
     let pool = api.node.tasks.compute();
     let first =
-        match streams::first_message(&api.node, messages.next::<FromApp>(pool, API_USER)).await {
+        match streams::first_message(&api.node, messages.next::<FromApp>(pool, API_COMPUTE_USER))
+            .await
+        {
             Ok(first) => first.and_then(|first| first.subscribe_topic_events_request_type),
             Err(status) => return unary::status_response(status),
         };
@@ -46,7 +48,7 @@ pub async fn subscribe(api: &PubsubApi, body: Body) -> Response<Body> {
     };
 
     let compiled = pool
-        .run(API_USER, REQUEST_STEPS, |budget| {
+        .run(API_COMPUTE_USER, REQUEST_STEPS, |budget| {
             compile_subscription(initial, budget)
         })
         .await;
@@ -166,7 +168,7 @@ async fn receive_acks(
     pool: &ComputePool,
 ) -> GrpcStatus {
     loop {
-        match messages.next::<FromApp>(pool, API_USER).await {
+        match messages.next::<FromApp>(pool, API_COMPUTE_USER).await {
             Ok(Some(message)) => match message.subscribe_topic_events_request_type {
                 Some(RequestType::EventProcessed(response)) => stream.handle_response(&response),
                 Some(RequestType::InitialRequest(_)) => {

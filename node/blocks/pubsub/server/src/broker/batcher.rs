@@ -169,7 +169,7 @@ impl<W: ShardWriter> PublishBatcher<W> {
     }
 
     /// Takes the batch that waits for a shard. If there is none, this marks the shard as idle.
-    fn take(&self, shard: &ShardKey) -> Option<PublishBatch> {
+    fn take_next_batch(&self, shard: &ShardKey) -> Option<PublishBatch> {
         let mut waiting = self.waiting.lock();
         let batch = waiting.get_mut(shard)?;
         if batch.publishers.is_empty() {
@@ -215,7 +215,7 @@ impl<W: ShardWriter> Drop for RunningBatch<W> {
             events,
             mut publishers,
             ..
-        }) = self.batcher.take(&self.shard)
+        }) = self.batcher.take_next_batch(&self.shard)
         else {
             return;
         };

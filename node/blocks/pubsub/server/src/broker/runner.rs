@@ -224,7 +224,7 @@ impl ShardRunner {
                 self.reading.remove(&group);
                 let is_redundant = window
                     .as_ref()
-                    .is_some_and(|window| self.serves_target(&window.classifier().terms));
+                    .is_some_and(|window| self.has_window_for_target(&window.classifier().terms));
                 if is_redundant {
                     self.standby.insert(group);
                 } else if let Some(mut window) = window {
@@ -304,7 +304,7 @@ impl ShardRunner {
 
     /// Whether a window gives the events to the same actors and method. A second one would park a
     /// failed event twice.
-    fn serves_target(&self, terms: &SubscriberOffer) -> bool {
+    fn has_window_for_target(&self, terms: &SubscriberOffer) -> bool {
         let mut targets = self
             .windows
             .values()
@@ -347,14 +347,14 @@ impl ShardRunner {
             let Some(terms) = offers.values().next().cloned() else {
                 continue;
             };
-            if self.standby.contains(group) && self.serves_target(&terms) {
+            if self.standby.contains(group) && self.has_window_for_target(&terms) {
                 continue;
             }
 
             self.reading.insert(group.clone());
             let (log, group) = (self.log.clone(), group.clone());
             self.steps.push(Box::pin(async move {
-                let window = log.open(terms).await.unwrap_or_else(|error| {
+                let window = log.open_window(terms).await.unwrap_or_else(|error| {
                     tracing::debug!(
                         shard = %log.shard,
                         %group,
@@ -389,7 +389,7 @@ impl ShardRunner {
                 let marks = planned
                     .events
                     .first()
-                    .and_then(|(position, _)| history.marks_at(*position));
+                    .and_then(|(position, _)| history.marks_name_at(*position));
 
                 self.steps.push(Box::pin(async move {
                     let outcomes = log.deliver(group.clone(), marks, &planned).await;
@@ -402,10 +402,10 @@ impl ShardRunner {
     }
 
     fn begin_reads(&mut self) {
-        let next = self.head.next;
+        let shard_end = self.head.next;
         for (group, window) in &self.windows {
             let Some(from) = window
-                .next_read_position(next)
+                .next_read_position(shard_end)
                 .filter(|_| !self.reading.contains(group))
             else {
                 continue;
@@ -416,7 +416,7 @@ impl ShardRunner {
             let classifier = window.classifier().clone();
             self.steps.push(Box::pin(async move {
                 let events = log
-                    .read_classified(classifier, from, next)
+                    .read_classified(classifier, from, shard_end)
                     .await
                     .unwrap_or_default();
                 if events.is_empty() {

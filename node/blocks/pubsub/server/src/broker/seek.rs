@@ -110,19 +110,19 @@ impl GroupSeek {
         before.skip_to(position);
         let still_waiting = before.lag(head.next);
         let skipped = waiting.saturating_sub(still_waiting);
-        let passed = head
+        let already_handled = head
             .next
             .saturating_sub(position)
             .saturating_sub(still_waiting);
         let replayed = if applies_again || before.history.actors.is_none() {
-            passed
+            already_handled
         } else {
             0
         };
         Ok(SeekCounts {
             replayed,
             skipped,
-            withheld: passed - replayed,
+            withheld: already_handled - replayed,
         })
     }
 }
@@ -137,11 +137,11 @@ pub(super) async fn find_moved(
         return Vec::new();
     };
 
-    opened.retain(|window| {
+    opened.retain(|classifier| {
         progress
             .groups
-            .get(&window.terms.group)
-            .is_some_and(|current| current.history != window.stored.history)
+            .get(&classifier.terms.group)
+            .is_some_and(|current| current.history != classifier.stored.history)
     });
     opened
 }

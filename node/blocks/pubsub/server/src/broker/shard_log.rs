@@ -67,7 +67,7 @@ impl ShardLog {
     }
 
     /// Gives the group of `terms` a cursor if it has none, and opens its window there.
-    pub async fn open(
+    pub async fn open_window(
         &self,
         terms: SubscriberOffer,
     ) -> Result<Option<GroupWindow>, callboard_actors::Error> {
@@ -177,9 +177,9 @@ impl ShardLog {
         self: &Arc<Self>,
         classifier: Arc<EventClassifier>,
         from: u64,
-        next: u64,
+        shard_end: u64,
     ) -> Option<ClassifiedEvents> {
-        let events = self.events(from, next).await.ok()?;
+        let events = self.events(from, shard_end).await.ok()?;
         if let Some(classes) = classifier.classify_inline(&events) {
             return Some(classes);
         }
@@ -194,19 +194,19 @@ impl ShardLog {
             .context
             .tasks
             .compute()
-            .run(&user, EVENT_STEPS, move |turn| {
+            .run(&user, EVENT_STEPS, move |budget| {
                 let events = log.epoch.reader().events(&log.shard, from, count).ok()?;
-                Some(classifier.classify(&events, turn))
+                Some(classifier.classify(&events, budget))
             });
         classes.await.ok()?
     }
 
     /// Reads the first stored events of `from..next`, and perhaps later ones. There is no gap
     /// between them.
-    pub async fn events(&self, from: u64, next: u64) -> Result<Vec<StoredEvent>, Error> {
-        if next.saturating_sub(from) <= FRESH_EVENTS {
+    pub async fn events(&self, from: u64, shard_end: u64) -> Result<Vec<StoredEvent>, Error> {
+        if shard_end.saturating_sub(from) <= FRESH_EVENTS {
             let mut batch = EventBatch::default();
-            let cached: Vec<StoredEvent> = (from..next)
+            let cached: Vec<StoredEvent> = (from..shard_end)
                 .map_while(|position| self.cached_event(position, &mut batch))
                 .collect();
             if !cached.is_empty() {
@@ -353,7 +353,7 @@ impl ShardLog {
         group: &str,
         generation: u64,
         failure: &EventFailure,
-        to: &str,
+        dead_letter_topic: &str,
         limit: BacklogLimit,
     ) -> Vec<TopicOp> {
         let guard = TopicOp::Guard {
@@ -363,7 +363,7 @@ impl ShardLog {
         };
         // The shard with the same number is in the same partition.
         let target = TopicKey {
-            name: to.into(),
+            name: dead_letter_topic.into(),
             ..self.shard.topic.clone()
         }
         .shard(self.shard.number);

@@ -89,11 +89,11 @@ impl ShardUpkeep {
         let topic = &log.shard.topic;
         let registry = log.context.registry(topic).await?;
         let head = progress.head;
-        let time = retention::retention_time(&registry, &topic.name, head);
+        let retention_time = retention::retention_time(&registry, &topic.name, head);
         let shard = log.shard.clone();
         let (aged_before, trim_due) = log
             .epoch
-            .read(move |reader| find_aged(reader, &shard, head, time))
+            .read(move |reader| find_aged(reader, &shard, head, retention_time))
             .await?;
 
         let facts = RetentionFacts {

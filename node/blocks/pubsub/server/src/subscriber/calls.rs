@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_actors::{Actors, EventMark};
 use callboard_app::AppChannel;
-use callboard_app::topics::{TOPICS_USER, json_to_struct};
+use callboard_app::topics::{TOPICS_SHARE, json_to_struct};
 use callboard_base::compute::ComputePool;
 use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_dapr::pubsub::envelope::{CLOUD_EVENT, NO_TRACE, OutgoingEvent, metadata_value};
@@ -57,7 +57,7 @@ pub struct PendingEvent {
     pub position: u64,
     pub revision: u64,
     /// The name that identifies the group in the actor's mark.
-    pub marks: Option<String>,
+    pub marks_name: Option<String>,
     /// The number of the next attempt, from 1.
     pub attempt: u32,
     /// Whether it was in flight when an app crashed, and is tried alone.
@@ -230,7 +230,7 @@ impl EventCall<'_> {
     ) -> AppVerdict {
         let shard = event.pending.shard.clone();
         let position = event.pending.position;
-        let group = target.marks_name(event.pending.marks.as_deref().unwrap_or(self.group));
+        let group = target.marks_name(event.pending.marks_name.as_deref().unwrap_or(self.group));
         let mark = (!self.component.is_local).then_some(EventMark {
             shard,
             group,
@@ -364,7 +364,7 @@ impl EventCall<'_> {
         delivery::batch_body(
             &head,
             &entries.collect::<Vec<_>>(),
-            delivery::entry_type(self.subscription),
+            delivery::entry_content_type(self.subscription),
         )
     }
 
@@ -375,11 +375,11 @@ impl EventCall<'_> {
     ) -> Result<AppVerdict, AppVerdict> {
         let message = self.grpc_request(event)?;
         let mut metadata = self.headers(event, trace);
-        headers::write_trace(&mut metadata);
+        headers::add_binary_trace(&mut metadata);
 
         let response = self
             .app
-            .callback(TOPICS_USER, ON_EVENT, &message, metadata)
+            .callback(TOPICS_SHARE, ON_EVENT, &message, metadata)
             .await;
         Ok(verdict_for_status(
             self.decode_grpc_response::<TopicEventResponse>(response)?
@@ -414,12 +414,12 @@ impl EventCall<'_> {
 
         let mut response = self
             .app
-            .callback(TOPICS_USER, ON_BULK, &message, HeaderMap::new())
+            .callback(TOPICS_SHARE, ON_BULK, &message, HeaderMap::new())
             .await;
         if matches!(&response, Ok(Err(status)) if status.code == Code::Unimplemented) {
             response = self
                 .app
-                .callback(TOPICS_USER, ON_BULK_ALPHA, &message, HeaderMap::new())
+                .callback(TOPICS_SHARE, ON_BULK_ALPHA, &message, HeaderMap::new())
                 .await;
         }
 
@@ -473,7 +473,7 @@ impl EventCall<'_> {
         Ok(TopicEventBulkRequestEntry {
             entry_id: id.to_owned(),
             event: Some(event),
-            content_type: delivery::entry_type(self.subscription).to_owned(),
+            content_type: delivery::entry_content_type(self.subscription).to_owned(),
             metadata: routed.pending.event.metadata.clone().into_iter().collect(),
         })
     }

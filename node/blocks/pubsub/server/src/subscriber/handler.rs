@@ -13,7 +13,7 @@ use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_dapr::pubsub::expression::EVENT_STEPS;
 use callboard_dapr::pubsub::received::ReceivedEvent;
 use callboard_dapr::pubsub::subscription::TopicSubscription;
-use callboard_http::server::OpenCount;
+use callboard_http::server::OpenGuard;
 use callboard_policy::resiliency::retry::RetryPolicy;
 use callboard_pubsub_core::delivery::{AppVerdict, DropReason};
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
@@ -52,7 +52,7 @@ pub struct TopicHandler {
     isolation: Arc<IsolationGate>,
     /// When the app was last queried for its subscriptions because it had no handler for an event
     /// of this one.
-    checked_at: Mutex<Option<Instant>>,
+    list_checked_at: Mutex<Option<Instant>>,
     waiting_log: RepeatedLine,
     parts: Arc<SubscriberParts>,
 }
@@ -60,7 +60,7 @@ pub struct TopicHandler {
 /// A unit of a subscription's concurrency, held for one attempt.
 pub struct DeliverySlot {
     _permit: OwnedSemaphorePermit,
-    _count: Option<OpenCount>,
+    _in_flight: Option<OpenGuard>,
 }
 
 impl TopicHandler {
@@ -89,7 +89,7 @@ impl TopicHandler {
             stream,
             slots,
             isolation,
-            checked_at: Mutex::default(),
+            list_checked_at: Mutex::default(),
             waiting_log: RepeatedLine::new(),
             parts,
         }
@@ -134,14 +134,14 @@ impl TopicHandler {
             .ok()?;
 
         // The stop of the actors waits for their turns.
-        let count = if self.subscription.actor.is_none() {
+        let in_flight = if self.subscription.actor.is_none() {
             self.parts.in_flight.try_acquire()
         } else {
             None
         };
         (!self.closed.is_cancelled()).then_some(DeliverySlot {
             _permit: permit,
-            _count: count,
+            _in_flight: in_flight,
         })
     }
 
@@ -249,7 +249,7 @@ impl TopicHandler {
             }
         }
 
-        if verdicts.iter().any(is_handler_missing) && self.is_outdated().await {
+        if verdicts.iter().any(is_handler_missing) && self.has_ended_after_refresh().await {
             verdicts
                 .iter_mut()
                 .filter(|verdict| is_handler_missing(verdict))
@@ -266,14 +266,14 @@ impl TopicHandler {
 
     /// Refreshes the app's list unless that was just done, and returns whether this subscription
     /// has ended.
-    async fn is_outdated(&self) -> bool {
-        let is_checked = self
-            .checked_at
+    async fn has_ended_after_refresh(&self) -> bool {
+        let is_recently_checked = self
+            .list_checked_at
             .lock()
             .is_some_and(|at| clock::monotonic().saturating_since(at) < MIN_REFRESH_DELAY);
-        if !is_checked && let Some(requests) = &self.parts.list_requests {
+        if !is_recently_checked && let Some(requests) = &self.parts.list_requests {
             self.closed.run_until_cancelled(requests.refresh()).await;
-            *self.checked_at.lock() = Some(clock::monotonic());
+            *self.list_checked_at.lock() = Some(clock::monotonic());
         }
         self.closed.is_cancelled()
     }
@@ -364,12 +364,12 @@ impl TopicHandler {
         topic: String,
     ) -> Result<(ReceivedEvent, String), AppVerdict> {
         let subscription = self.subscription.clone();
-        let user = self.offer.compute_user();
+        let pool_user = self.offer.compute_user();
         let found = self
             .parts
             .tasks
             .compute()
-            .run(&user, EVENT_STEPS, move |budget| {
+            .run(&pool_user, EVENT_STEPS, move |budget| {
                 let found = find_target(&subscription, &pending, &topic, budget);
                 if budget.check().is_err_and(OverBudget::is_transient) {
                     Err(AppVerdict::Unavailable)
@@ -390,7 +390,7 @@ impl TopicHandler {
             self.subscription.pubsub.as_str(),
             self.subscription.topic.as_str(),
         );
-        let labels = verdicts.iter().filter_map(AppVerdict::labels);
+        let labels = verdicts.iter().filter_map(AppVerdict::metric_labels);
         if self.subscription.bulk.is_some() {
             let statuses: Vec<&str> = labels.map(|(process_status, _)| process_status).collect();
             self.parts.counts.record_batch(names, &statuses, elapsed);
@@ -473,7 +473,7 @@ impl TopicHandler {
             };
         }
 
-        if cause.is_parked() {
+        if cause.should_park() {
             tracing::warn!(%shard, position, "an event is given up: {cause}");
             return DeliveryOutcome::Failed {
                 reason: cause.to_string(),

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_http::server::{OpenCount, OpenCounter};
+use callboard_http::server::{OpenCounter, OpenGuard};
 use callboard_types::ShardKey;
 use callboard_util::Instant;
 use parking_lot::Mutex;
@@ -47,7 +47,7 @@ pub enum CrashRole {
 #[derive(Default)]
 struct IsolationBudget {
     spent: Duration,
-    spent_at: Instant,
+    last_spent_at: Instant,
     lifted_until: Instant,
 }
 
@@ -60,11 +60,11 @@ impl IsolationBudget {
         self.spent = self
             .spent_by(began)
             .saturating_add(now.saturating_since(began));
-        self.spent_at = now;
+        self.last_spent_at = now;
     }
 
     fn spent_by(&self, now: Instant) -> Duration {
-        if now.saturating_since(self.spent_at) < BUDGET_REFILL_DELAY {
+        if now.saturating_since(self.last_spent_at) < BUDGET_REFILL_DELAY {
             self.spent
         } else {
             Duration::ZERO
@@ -94,7 +94,7 @@ impl Default for IsolationGate {
 impl IsolationGate {
     /// Waits until no isolated attempt is ahead. The caller holds the result during its own
     /// attempt.
-    pub async fn enter(&self) -> Option<OpenCount> {
+    pub async fn enter(&self) -> Option<OpenGuard> {
         self.in_flight.read().await.try_acquire()
     }
 

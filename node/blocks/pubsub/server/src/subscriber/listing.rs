@@ -185,7 +185,7 @@ async fn follow_reloads(
     on_list: &impl Fn(Option<ListedEntries>),
 ) {
     let routes = app.callback_routes();
-    let first = routes.listed().borrow().clone();
+    let first_routes = routes.listed().borrow().clone();
     let mut broken_at = app.broken_at();
 
     loop {
@@ -207,13 +207,18 @@ async fn follow_reloads(
 
         let requested = *requests.requested.borrow();
         if let Ok(SubscribeResponse::List(list)) = fetch_list(app, tasks, &mut last_list).await {
-            let current = routes.listed().borrow().clone();
-            let closed = if current.len() <= MAX_KEPT_ROUTES {
-                &current
+            let current_routes = routes.listed().borrow().clone();
+            let kept_routes = if current_routes.len() <= MAX_KEPT_ROUTES {
+                &current_routes
             } else {
-                &first
+                &first_routes
             };
-            routes.set_listed(closed.iter().chain(&routes_in(&list)).map(String::as_str));
+            routes.set_listed(
+                kept_routes
+                    .iter()
+                    .chain(&routes_in(&list))
+                    .map(String::as_str),
+            );
             on_list(Some(list));
         }
         requests.served.send_replace(requested);
@@ -274,7 +279,7 @@ async fn read_response(
         ListedSubscriptions::Absent => return Ok(SubscribeResponse::Absent),
         ListedSubscriptions::Grpc(list) => {
             let entries = list.subscriptions.into_iter();
-            return compile(tasks, |budget| {
+            return parse_in_pool(tasks, |budget| {
                 Ok(SubscribeResponse::List(
                     entries.map(|entry| from_grpc(entry, budget)).collect(),
                 ))
@@ -283,7 +288,7 @@ async fn read_response(
         }
         ListedSubscriptions::Json(body) => {
             let is_array = body.trim_ascii().starts_with(b"[");
-            let parsed = compile(tasks, move |budget| {
+            let parsed = parse_in_pool(tasks, move |budget| {
                 budget
                     .hold_json(&body)
                     .map(|_memory| read_list(&body, budget))
@@ -306,7 +311,7 @@ async fn read_response(
 }
 
 /// Reads a list in the compute pool. All its expressions share one budget.
-async fn compile<T: Send + 'static>(
+async fn parse_in_pool<T: Send + 'static>(
     tasks: &Tasks,
     read: impl FnOnce(&WorkBudget) -> Result<T, OverBudget> + Send + 'static,
 ) -> Result<T, String> {

@@ -36,7 +36,7 @@ pub struct LocalQueue {
 pub struct QueuedEvents {
     queued: mpsc::Receiver<(PendingEvent, OwnedSemaphorePermit)>,
     /// Taken from the queue, and not yet handled.
-    open: Vec<PendingEvent>,
+    unfinished: Vec<PendingEvent>,
 }
 
 impl LocalQueue {
@@ -49,28 +49,29 @@ impl LocalQueue {
             },
             QueuedEvents {
                 queued,
-                open: Vec::new(),
+                unfinished: Vec::new(),
             },
         )
     }
 
     /// Queues an event. Returns `false` if the queue is full: immediately, or after ten seconds if
-    /// the publisher `waits`.
-    pub async fn push(&self, pending: PendingEvent, waits: bool) -> bool {
-        let metadata: usize = pending
+    /// the publisher `should_wait`.
+    pub async fn push(&self, pending: PendingEvent, should_wait: bool) -> bool {
+        let metadata_bytes: usize = pending
             .event
             .metadata
             .iter()
             .map(|(name, value)| name.len() + value.len())
             .sum();
-        let content = u32::try_from(pending.event.payload.len() + metadata).unwrap_or(u32::MAX);
+        let content_bytes =
+            u32::try_from(pending.event.payload.len() + metadata_bytes).unwrap_or(u32::MAX);
 
         let permit = self.free_bytes.clone().acquire_many_owned(
-            content
+            content_bytes
                 .saturating_add(EVENT_OVERHEAD_BYTES)
                 .min(QUEUE_BYTES),
         );
-        let limit = if waits {
+        let limit = if should_wait {
             CAPACITY_TIMEOUT
         } else {
             Duration::ZERO
@@ -107,30 +108,33 @@ impl QueuedEvents {
             let _ = tokio::time::timeout(bulk.max_wait, fill).await;
         }
 
-        let (open, _permits): (Vec<PendingEvent>, Vec<OwnedSemaphorePermit>) =
+        let (events, _permits): (Vec<PendingEvent>, Vec<OwnedSemaphorePermit>) =
             batch.into_iter().unzip();
-        self.open.extend(open);
+        self.unfinished.extend(events);
 
-        let mut letters = Vec::new();
+        let mut dead_letters = Vec::new();
         while let Some(slot) = handler.acquire_slot().await {
-            let outcomes = handler.attempt(&self.open).await;
+            let outcomes = handler.attempt(&self.unfinished).await;
             drop(slot);
 
             let mut delay = Duration::ZERO;
-            for (pending, outcome) in std::mem::take(&mut self.open).into_iter().zip(outcomes) {
+            for (pending, outcome) in std::mem::take(&mut self.unfinished)
+                .into_iter()
+                .zip(outcomes)
+            {
                 match outcome {
                     DeliveryOutcome::Done => {}
                     DeliveryOutcome::GivenBack => {
                         delay = delay.max(UNAVAILABLE_RETRY_DELAY);
-                        self.open.push(pending);
+                        self.unfinished.push(pending);
                     }
-                    DeliveryOutcome::Interrupted => self.open.push(PendingEvent {
+                    DeliveryOutcome::Interrupted => self.unfinished.push(PendingEvent {
                         is_isolated: true,
                         ..pending
                     }),
                     DeliveryOutcome::Retry { after, .. } => {
                         delay = delay.max(after);
-                        self.open.push(PendingEvent {
+                        self.unfinished.push(PendingEvent {
                             attempt: pending.attempt.saturating_add(1),
                             ..pending
                         });
@@ -144,7 +148,11 @@ impl QueuedEvents {
                         reason,
                     } => {
                         if dead_letter.is_some() {
-                            letters.push(to_dead_letter(pending, &handler.offer.group, reason));
+                            dead_letters.push(to_dead_letter(
+                                pending,
+                                &handler.offer.group,
+                                reason,
+                            ));
                         } else {
                             handler.count_dropped(1);
                         }
@@ -152,7 +160,7 @@ impl QueuedEvents {
                 }
             }
 
-            if self.open.is_empty() {
+            if self.unfinished.is_empty() {
                 break;
             }
             handler
@@ -160,7 +168,7 @@ impl QueuedEvents {
                 .run_until_cancelled(tokio::time::sleep(delay))
                 .await;
         }
-        Some(letters)
+        Some(dead_letters)
     }
 
     /// Gives the remaining events of a subscription that has `ended` to its next queue, or counts
@@ -168,13 +176,13 @@ impl QueuedEvents {
     pub async fn hand_over(mut self, ended: &TopicHandler, next: Option<LocalQueue>) {
         self.queued.close();
         while let Ok((pending, _permits)) = self.queued.try_recv() {
-            self.open.push(pending);
+            self.unfinished.push(pending);
         }
 
         let Some(next) = next else {
-            return ended.count_dropped(self.open.len());
+            return ended.count_dropped(self.unfinished.len());
         };
-        for pending in self.open {
+        for pending in self.unfinished {
             if !next.push(pending, false).await {
                 ended.count_dropped(1);
             }

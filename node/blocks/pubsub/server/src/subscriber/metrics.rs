@@ -46,7 +46,7 @@ impl DeliveryCounts {
 
     /// Adds the metrics to the node's metrics page.
     pub fn register(&self, metrics: &Metrics) {
-        for (latency, count, help) in [
+        for (latency, count_name, help) in [
             (
                 &self.events,
                 "dapr_component_pubsub_ingress_count",
@@ -59,7 +59,7 @@ impl DeliveryCounts {
             ),
         ] {
             metrics.register(Ok(latency.clone()));
-            register_counts(metrics, latency, &[(count, help)]);
+            register_counts(metrics, latency, &[(count_name, help)]);
         }
 
         metrics.register(Ok(self.batch_events.clone()));

@@ -40,7 +40,7 @@ pub struct SubscriberParts {
 
 impl SubscriberParts {
     /// The key of a topic that the app names.
-    pub fn topic(&self, component: &PubsubComponent, topic: &str) -> TopicKey {
+    pub fn topic_key(&self, component: &PubsubComponent, topic: &str) -> TopicKey {
         TopicKey::new(
             self.namespace.as_str(),
             component.stored_name(),

@@ -42,7 +42,7 @@ impl SubscriptionTable {
         refused: &mut Vec<Problem>,
     ) -> Vec<(Arc<TopicSubscription>, Option<Arc<TopicStream>>)> {
         let mut from_app = effective_subscriptions(&self.programmatic, &resources.subscriptions);
-        if let Some(first) = from_app.get(MAX_SUBSCRIPTIONS) {
+        if let Some(first_excess) = from_app.get(MAX_SUBSCRIPTIONS) {
             tracing::error!(
                 "the app has more than {MAX_SUBSCRIPTIONS} subscriptions: the others are left out"
             );
@@ -50,7 +50,7 @@ impl SubscriptionTable {
                 "give the app at most {MAX_SUBSCRIPTIONS} subscriptions: all further ones are \
                  refused"
             );
-            refused.push(refusal(&first.pubsub, &first.topic, &advice));
+            refused.push(refusal(&first_excess.pubsub, &first_excess.topic, &advice));
             from_app.truncate(MAX_SUBSCRIPTIONS);
         }
 
@@ -66,14 +66,14 @@ impl SubscriptionTable {
             .collect()
     }
 
-    /// Refuses a subscription that a scope forbids, and logs that unless it is in `logged`.
+    /// Refuses a subscription that a scope forbids, and logs that unless it is in `already_logged`.
     pub(super) fn forbid(
         &mut self,
         subscription: Arc<TopicSubscription>,
-        logged: &[Arc<TopicSubscription>],
+        already_logged: &[Arc<TopicSubscription>],
         refused: &mut Vec<Problem>,
     ) {
-        if !logged.contains(&subscription) {
+        if !already_logged.contains(&subscription) {
             let (pubsub, topic) = (&subscription.pubsub, &subscription.topic);
             tracing::error!(
                 "the scopes of pubsub {pubsub} do not let this app subscribe to topic \

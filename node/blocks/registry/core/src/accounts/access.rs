@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::access_keys::signer;
+use super::access_keys::verify_signer;
 use super::domains::effective_domains;
 use super::model::{AccountRecord, RolePermission, account_key, check_active, permissions};
 use super::scope::{AccessScope, ScopeReach, required_domain};
@@ -174,7 +174,7 @@ fn authenticate(
     let may_sign =
         request.path.first().is_some_and(|root| root == "pop") && bare_token(request).is_none();
     let account = if may_sign && let Some(signature) = RequestSignature::from_request(request)? {
-        signer(&signature, draft)?
+        verify_signer(&signature, draft)?
     } else {
         token_owner(request, settings, draft)?
     };

@@ -90,7 +90,7 @@ fn managed_account(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<AccountReco
 }
 
 /// Verifies a signature, and returns the account whose key made it.
-pub fn signer(
+pub fn verify_signer(
     signature: &RequestSignature<'_>,
     draft: &Draft<'_>,
 ) -> Result<AccountRecord, Failure> {

@@ -23,7 +23,10 @@ pub(super) fn effective_domains(account: &AccountRecord) -> Vec<String> {
 }
 
 /// Validates `domains` and assigns them to the account. An empty list leaves its domains unchanged.
-pub(super) fn bind(account: &mut AccountRecord, domains: Vec<String>) -> Result<(), RegistryError> {
+pub(super) fn assign(
+    account: &mut AccountRecord,
+    domains: Vec<String>,
+) -> Result<(), RegistryError> {
     if domains.is_empty() {
         return Ok(());
     }

@@ -126,10 +126,10 @@ impl LoginGuard {
 
 /// Returns the address by which [`RegistryRequest::client`] names a client.
 ///
-/// `proxies` is the number of trusted proxies in front of the node. Each adds the address of its
+/// `trusted_proxies` is the number of trusted proxies in front of the node. Each adds the address of its
 /// client to `X-Forwarded-For`. Addresses before these come from the client, and may be forged. For
 /// IPv6 the result is the network, because a client can choose any address in it.
-pub fn client_address(peer: IpAddr, headers: &HeaderMap, proxies: usize) -> String {
+pub fn client_address(peer: IpAddr, headers: &HeaderMap, trusted_proxies: usize) -> String {
     let forwarded = headers
         .get_all("x-forwarded-for")
         .iter()
@@ -137,7 +137,7 @@ pub fn client_address(peer: IpAddr, headers: &HeaderMap, proxies: usize) -> Stri
     let hops: Vec<&str> = forwarded.flat_map(|value| value.split(',')).collect();
     let client = hops
         .len()
-        .checked_sub(proxies)
+        .checked_sub(trusted_proxies)
         .and_then(|index| hops.get(index)?.trim().parse().ok())
         .unwrap_or(peer);
 

@@ -26,13 +26,13 @@ const _: () = assert!(
 /// Error 400001, with the rule: the password is too weak, or is the name or its reverse.
 pub fn check_new(name: &str, password: &str) -> Result<(), RegistryError> {
     let has = |kind: fn(&char) -> bool| password.chars().any(|letter| kind(&letter));
-    let valid = (8..=MAX_LENGTH).contains(&password.chars().count())
+    let is_strong = (8..=MAX_LENGTH).contains(&password.chars().count())
         && password.chars().all(|letter| letter.is_ascii_graphic())
         && has(char::is_ascii_uppercase)
         && has(char::is_ascii_lowercase)
         && has(char::is_ascii_digit)
         && has(char::is_ascii_punctuation);
-    if !valid {
+    if !is_strong {
         let rule = "a password has 8 to 32 ASCII characters, with an upper case letter, a lower \
                     case letter, a digit and a special character";
         return Err(RegistryError::invalid(rule));

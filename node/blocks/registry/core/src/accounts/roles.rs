@@ -112,7 +112,7 @@ struct PermissionList {
 }
 
 /// `GET /v4/self-perms`: lists the caller's permissions.
-pub fn own_permissions(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
+pub fn caller_permissions(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let roles = call
         .access
         .caller

@@ -10,7 +10,7 @@ pub fn routes(path: &[&str]) -> Option<&'static [Route]> {
     use Verb::{Delete, Get, Post, Put};
     Some(match path {
         ["token"] => &[(Post, Leader, login::create_token)],
-        ["self-perms"] => &[(Get, AnyNode, roles::own_permissions)],
+        ["self-perms"] => &[(Get, AnyNode, roles::caller_permissions)],
         ["account-locks"] => &[(Get, Leader, login::list_locks)],
         ["accounts"] => &[(Get, AnyNode, users::list), (Post, Leader, users::create)],
         ["accounts", "batch-create"] => &[(Post, Leader, users::create_many)],

@@ -143,41 +143,61 @@ fn verb_name(verb: Verb) -> &'static str {
 
 /// Returns the scope of a ServiceComb registry endpoint. `path` is relative to the API's root.
 fn registry_scope(verb: Verb, path: &[&str]) -> AccessScope {
-    let name = verb_name(verb);
+    let request_verb = verb_name(verb);
     let (resource, verb, reach) = match (verb, path) {
         (Verb::Get, ["version"] | ["health", ..]) => return AccessScope::Open,
-        (Verb::Get, ["microservices"]) => ("service", name, ScopeReach::Listed),
-        (Verb::Post, ["microservices"]) => {
-            ("service", name, ScopeReach::Services(creation_targets))
-        }
-        (Verb::Delete, ["microservices"]) => {
-            ("service", name, ScopeReach::Services(deletion_targets))
-        }
+        (Verb::Get, ["microservices"]) => ("service", request_verb, ScopeReach::Listed),
+        (Verb::Post, ["microservices"]) => (
+            "service",
+            request_verb,
+            ScopeReach::Services(creation_targets),
+        ),
+        (Verb::Delete, ["microservices"]) => (
+            "service",
+            request_verb,
+            ScopeReach::Services(deletion_targets),
+        ),
         // A websocket that keeps the instance alive.
         (Verb::Get, ["microservices", _, "instances", _, "heartbeat"]) => {
             ("service", "update", ScopeReach::Services(path_targets))
         }
-        (_, ["microservices", _, "schemas", ..]) => {
-            ("service/schema", name, ScopeReach::Services(path_targets))
+        (_, ["microservices", _, "schemas", ..]) => (
+            "service/schema",
+            request_verb,
+            ScopeReach::Services(path_targets),
+        ),
+        (_, ["microservices", _, ..]) => {
+            ("service", request_verb, ScopeReach::Services(path_targets))
         }
-        (_, ["microservices", _, ..]) => ("service", name, ScopeReach::Services(path_targets)),
-        (Verb::Get, ["existence"]) => ("service", name, ScopeReach::Services(existence_targets)),
-        (Verb::Get, ["instances"]) => ("service", name, ScopeReach::Services(discovery_targets)),
+        (Verb::Get, ["existence"]) => (
+            "service",
+            request_verb,
+            ScopeReach::Services(existence_targets),
+        ),
+        (Verb::Get, ["instances"]) => (
+            "service",
+            request_verb,
+            ScopeReach::Services(discovery_targets),
+        ),
         (Verb::Post, ["instances", "action"]) => (
             "service",
             "get",
             ScopeReach::Services(batch_discovery_targets),
         ),
-        (Verb::Put, ["heartbeats"]) => ("service", name, ScopeReach::Services(heartbeat_targets)),
+        (Verb::Put, ["heartbeats"]) => (
+            "service",
+            request_verb,
+            ScopeReach::Services(heartbeat_targets),
+        ),
         (_, ["dependencies"]) => (
             "service",
-            name,
+            request_verb,
             ScopeReach::Dependencies {
                 consumers,
                 providers,
             },
         ),
-        _ => ("service", name, ScopeReach::Whole),
+        _ => ("service", request_verb, ScopeReach::Whole),
     };
 
     AccessScope::Permission {
@@ -383,12 +403,12 @@ fn touched_by_creation(
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct DeletedBody {
+struct BatchDeletionBody {
     service_ids: Vec<String>,
 }
 
 fn deletion_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
-    let DeletedBody { service_ids } = input::parse_body(call, MAX_BODY)?;
+    let BatchDeletionBody { service_ids } = input::parse_body(call, MAX_BODY)?;
     service_ids
         .iter()
         .map(|service_id| labels_by_id(call, service_id, draft))
@@ -397,12 +417,12 @@ fn deletion_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLab
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct AliveBody {
+struct BatchHeartbeatBody {
     instances: Vec<MicroServiceInstance>,
 }
 
 fn heartbeat_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
-    let AliveBody { instances } = input::parse_body(call, MAX_BODY)?;
+    let BatchHeartbeatBody { instances } = input::parse_body(call, MAX_BODY)?;
     instances
         .iter()
         .map(|instance| labels_by_id(call, &instance.service_id, draft))
@@ -411,14 +431,14 @@ fn heartbeat_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLa
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct FoundBody {
-    services: Vec<FoundItem>,
-    instances: Vec<FoundItem>,
+struct BatchDiscoveryBody {
+    services: Vec<BatchDiscoveryItem>,
+    instances: Vec<BatchDiscoveryItem>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct FoundItem {
+struct BatchDiscoveryItem {
     service: ServiceKey,
     instance: MicroServiceInstance,
 }
@@ -427,17 +447,17 @@ fn batch_discovery_targets(
     call: &Call<'_>,
     draft: &Draft<'_>,
 ) -> Result<Vec<ServiceLabels>, Failure> {
-    let FoundBody {
+    let BatchDiscoveryBody {
         services,
         instances,
     } = input::parse_body(call, MAX_BODY)?;
 
     let mut targets = Vec::new();
-    for FoundItem { service, .. } in services {
+    for BatchDiscoveryItem { service, .. } in services {
         let key = with_consumer_environment(call, service, draft)?;
         targets.extend(labels_by_name(call, key, draft)?);
     }
-    for FoundItem { instance, .. } in instances {
+    for BatchDiscoveryItem { instance, .. } in instances {
         targets.push(labels_by_id(call, &instance.service_id, draft)?);
     }
     Ok(targets)

@@ -73,11 +73,11 @@ impl<'r> RequestSignature<'r> {
                 .find_map(|field| field.trim().strip_prefix(prefix))
         };
         let names = field("SignedHeaders=")?;
-        let signed: Vec<&str> = names.split(';').collect();
+        let signed_headers: Vec<&str> = names.split(';').collect();
         // Each header counts once, so the signed text is not much longer than the request.
-        let is_canonical =
-            !names.contains(char::is_uppercase) && signed.is_sorted_by(|name, next| name < next);
-        if !is_canonical || !signed.contains(&V3_DATE) {
+        let is_canonical = !names.contains(char::is_uppercase)
+            && signed_headers.is_sorted_by(|name, next| name < next);
+        if !is_canonical || !signed_headers.contains(&V3_DATE) {
             return None;
         }
 
@@ -85,7 +85,7 @@ impl<'r> RequestSignature<'r> {
         Some(Self {
             key_id: field("Credential=")?,
             request,
-            version: SignatureVersion::V3(signed),
+            version: SignatureVersion::V3(signed_headers),
             tag,
         })
     }
@@ -98,9 +98,10 @@ impl<'r> RequestSignature<'r> {
                 hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
                 vec![self.v2_string_to_sign(""), self.v2_string_to_sign("=")],
             ),
-            SignatureVersion::V3(signed) => {
-                (hmac::HMAC_SHA256, vec![self.v3_string_to_sign(signed)])
-            }
+            SignatureVersion::V3(signed_headers) => (
+                hmac::HMAC_SHA256,
+                vec![self.v3_string_to_sign(signed_headers)],
+            ),
         };
 
         let key = hmac::Key::new(algorithm, secret.as_bytes());
@@ -131,8 +132,9 @@ impl<'r> RequestSignature<'r> {
             .map(|name| self.header(name))
             .join("\n");
         let names = self.request.headers.keys().map(|name| name.as_str());
-        let mut signed: Vec<&str> = names.filter(|name| name.starts_with("x-acs-")).collect();
-        signed.sort_unstable();
+        let mut signed_headers: Vec<&str> =
+            names.filter(|name| name.starts_with("x-acs-")).collect();
+        signed_headers.sort_unstable();
 
         let query = self.canonical_query(|name, value| {
             [
@@ -142,17 +144,17 @@ impl<'r> RequestSignature<'r> {
             ]
             .concat()
         });
-        let mark = if query.is_empty() { "" } else { "?" };
+        let question_mark = if query.is_empty() { "" } else { "?" };
 
         format!(
-            "{}\n{standard}\n{}{}{mark}{query}",
+            "{}\n{standard}\n{}{}{question_mark}{query}",
             self.verb(),
-            self.header_lines(&signed),
+            self.header_lines(&signed_headers),
             self.path()
         )
     }
 
-    fn v3_string_to_sign(&self, signed: &[&str]) -> String {
+    fn v3_string_to_sign(&self, signed_headers: &[&str]) -> String {
         let escaped = |text: &str| utf8_percent_encode(text, ESCAPED).to_string();
         let digest = |text: &str| hex::encode(Sha256::digest(text));
         let query =
@@ -162,8 +164,8 @@ impl<'r> RequestSignature<'r> {
             self.verb(),
             &self.path(),
             &query,
-            &self.header_lines(signed),
-            &signed.join(";"),
+            &self.header_lines(signed_headers),
+            &signed_headers.join(";"),
             &digest(""),
         ];
         format!("{V3_ALGORITHM}\n{}", digest(&canonical.join("\n")))

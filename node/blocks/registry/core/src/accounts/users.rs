@@ -79,7 +79,7 @@ pub fn create_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         .into());
     }
 
-    let mut existing = draft.count(&all_accounts());
+    let mut account_count = draft.count(&all_accounts());
     let mut results = Vec::new();
     for body in accounts {
         let name = body.name.clone();
@@ -90,11 +90,11 @@ pub fn create_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         };
         let result = password_check
             .map_err(CreateAccountError::from)
-            .and_then(|()| insert_account(call, body, existing, draft));
+            .and_then(|()| insert_account(call, body, account_count, draft));
 
         match result {
             Ok(()) => {
-                existing += 1;
+                account_count += 1;
                 results.push((name, None));
             }
             Err(CreateAccountError::Refused(error)) => results.push((name, Some(error))),
@@ -111,11 +111,11 @@ pub fn create_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     }))
 }
 
-/// Validates and stores a new account. `existing` is the current number of accounts.
+/// Validates and stores a new account. `account_count` is the current number of accounts.
 fn insert_account(
     call: &Call<'_>,
     body: AccountBody,
-    existing: usize,
+    account_count: usize,
     draft: &mut Draft<'_>,
 ) -> Result<(), CreateAccountError> {
     let AccountBody {
@@ -141,7 +141,7 @@ fn insert_account(
         .into());
     }
     let quota = call.settings.quotas.accounts;
-    if existing >= quota {
+    if account_count >= quota {
         return Err(RegistryError::new(
             ErrorCode::AccountQuota,
             format!("there are at most {quota} accounts"),
@@ -169,7 +169,7 @@ fn insert_account(
         password_hash: String::new(),
         access_keys: Vec::new(),
     };
-    domains::bind(&mut account, domains)?;
+    domains::assign(&mut account, domains)?;
     if !password.is_empty() {
         account.set_password(&password, call.request.now, draft);
     }
@@ -284,7 +284,7 @@ pub fn update(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         check_roles(&roles, draft)?;
         account.roles = roles;
     }
-    domains::bind(&mut account, domains)?;
+    domains::assign(&mut account, domains)?;
     if !status.is_empty() {
         check_status(&status)?;
         account.status = status;

@@ -31,12 +31,12 @@ const MISSING_DEFINITION_HINT: &str = "the provider has published no types in th
 pub struct PublishedInterface {
     pub service: DubboService,
     /// The id of the configuration value with its definition.
-    pub definition: Option<String>,
+    pub definition_id: Option<String>,
 }
 
 impl PublishedInterface {
     /// Parses a `key` of the form `interface:version:group`. Version and group may be empty.
-    fn new(key: &str, application: Option<&String>, definition: Option<String>) -> Self {
+    fn new(key: &str, application: Option<&String>, definition_id: Option<String>) -> Self {
         let mut parts = key.splitn(3, ':').map(str::to_owned);
         let interface = parts.next();
         let version = Some(parts.next().unwrap_or_default());
@@ -48,7 +48,7 @@ impl PublishedInterface {
                 group,
                 version,
             },
-            definition,
+            definition_id,
         }
     }
 }
@@ -58,7 +58,7 @@ impl PublishedInterface {
 struct DefinitionIndex {
     /// The definitions by application and interface key, with one row for each Nacos group that has
     /// one.
-    values: BTreeMap<String, BTreeMap<String, Vec<ConfigRow>>>,
+    by_application: BTreeMap<String, BTreeMap<String, Vec<ConfigRow>>>,
     /// The application that last published each interface, by interface key.
     publishers: BTreeMap<String, String>,
 }
@@ -66,7 +66,7 @@ struct DefinitionIndex {
 impl DefinitionIndex {
     fn read(tenant: &Tenant, draft: &Draft<'_>) -> Result<Self, Failure> {
         let mut index = Self::default();
-        let mut rows = draft.scan(&tenant.key_values())?;
+        let mut rows = draft.scan(&tenant.config_values())?;
         rows.sort_by_key(|row| row.shown.update_revision);
 
         for mut row in rows {
@@ -79,7 +79,10 @@ impl DefinitionIndex {
                 index
                     .publishers
                     .insert(key.to_owned(), application.to_owned());
-                let interfaces = index.values.entry(application.to_owned()).or_default();
+                let interfaces = index
+                    .by_application
+                    .entry(application.to_owned())
+                    .or_default();
                 interfaces.entry(key.to_owned()).or_default().push(row);
             }
         }
@@ -109,13 +112,14 @@ impl DefinitionIndex {
             )
         };
 
-        let rows = application.and_then(|application| self.values.get(application)?.get(key));
-        let definition = rows
+        let rows =
+            application.and_then(|application| self.by_application.get(application)?.get(key));
+        let definition_id = rows
             .into_iter()
             .flatten()
             .max_by_key(rank)
             .map(|row| row.shown.id.clone());
-        PublishedInterface::new(key, application, definition)
+        PublishedInterface::new(key, application, definition_id)
     }
 }
 
@@ -154,10 +158,10 @@ impl<'f> InterfaceFinder<'f> {
         let name = &service.service_name;
         let mut interfaces = Vec::new();
         if let Some(key) = name.strip_prefix(PROVIDER_PREFIX) {
-            let running = instances
+            let running_application = instances
                 .first()
                 .and_then(|instance| instance.properties.get("application"));
-            let application = running.or_else(|| index.publishers.get(key));
+            let application = running_application.or_else(|| index.publishers.get(key));
             if !instances.is_empty()
                 || self
                     .sibling(service, application.map_or("", String::as_str))?
@@ -165,7 +169,7 @@ impl<'f> InterfaceFinder<'f> {
             {
                 interfaces.push(index.interface(key, application, service));
             }
-        } else if let Some(defined) = index.values.get(name) {
+        } else if let Some(defined) = index.by_application.get(name) {
             for key in defined.keys() {
                 let provider = self.sibling(service, &format!("{PROVIDER_PREFIX}{key}"))?;
                 let has_own_instances = provider.is_some_and(|provider| {
@@ -185,7 +189,7 @@ impl<'f> InterfaceFinder<'f> {
             };
             interfaces.push(PublishedInterface {
                 service,
-                definition: None,
+                definition_id: None,
             });
         }
 
@@ -219,16 +223,16 @@ pub fn is_dubbo_instance(service: &MicroService, instance: &MicroServiceInstance
 /// Returns the methods of the definition with this id. Without a definition, falls back to the
 /// method names in the instance's metadata.
 pub fn methods(
-    definition: Option<&str>,
+    definition_id: Option<&str>,
     instance: Option<&MicroServiceInstance>,
     tenant: &Tenant,
     draft: &mut Draft<'_>,
 ) -> Result<ContractMethods, Failure> {
-    let stored = definition
-        .map(|id| draft.peek(&tenant.key_value(id)))
+    let stored = definition_id
+        .map(|id| draft.peek(&tenant.config_value(id)))
         .transpose()?
         .flatten();
-    let value = configs::contents(stored, tenant, draft)?.pop();
+    let value = configs::enabled_values(stored, tenant, draft)?.pop();
 
     // The caller may not be allowed to read configurations, so anything but a Dubbo definition is
     // discarded.

@@ -27,7 +27,7 @@ pub struct CatalogueEntry {
     /// Id and digest of each contract.
     pub contracts: Vec<(String, String)>,
     /// The id of the configuration value in which Dubbo has published the interface.
-    pub definition: Option<String>,
+    pub definition_id: Option<String>,
     dubbo: Option<DubboService>,
 }
 
@@ -105,18 +105,18 @@ impl CatalogueEntry {
             application: application.clone(),
             service: service.clone(),
             contracts,
-            definition: None,
+            definition_id: None,
             dubbo,
         };
 
         let mut entries: Vec<Self> = Vec::new();
-        let mut others = Vec::new();
+        let mut plain_contracts = Vec::new();
         for (mut key_parts, record) in draft.scan_with_keys(&tenant.schemas(&service.service_id))? {
             let dubbo = draft.peek(&contract::dubbo_key(&record.digest))?;
             let contract = (key_parts.pop().unwrap_or_default(), record.digest);
             let existing = entries.iter().position(|existing| existing.dubbo == dubbo);
             match (dubbo, existing) {
-                (None, _) => others.push(contract),
+                (None, _) => plain_contracts.push(contract),
                 (Some(dubbo), None) => entries.push(entry(vec![contract], Some(dubbo))),
                 // Without their names, interfaces cannot be told apart.
                 (
@@ -141,18 +141,18 @@ impl CatalogueEntry {
             has_plain_entry = interfaces.is_none() || !plain.is_empty();
             for PublishedInterface {
                 service,
-                definition,
+                definition_id,
             } in interfaces.into_iter().flatten()
             {
                 entries.push(Self {
-                    definition,
+                    definition_id,
                     ..entry(Vec::new(), Some(service))
                 });
             }
         }
 
-        if has_plain_entry || !others.is_empty() {
-            entries.push(entry(others, None));
+        if has_plain_entry || !plain_contracts.is_empty() {
+            entries.push(entry(plain_contracts, None));
         }
         Ok(entries)
     }
@@ -166,7 +166,7 @@ impl CatalogueEntry {
     }
 
     /// Whether Dubbo has registered this entry in Nacos.
-    pub fn is_published(&self) -> bool {
+    pub fn is_published_in_nacos(&self) -> bool {
         self.dubbo.is_some() && self.contracts.is_empty()
     }
 

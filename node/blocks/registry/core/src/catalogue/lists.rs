@@ -55,7 +55,7 @@ fn listed_services(
     call: &Call<'_>,
     draft: &Draft<'_>,
 ) -> Result<Vec<ListedService>, CatalogueFailure> {
-    let owners = ["AppId", "NamespaceId", "VpcId"].map(|name| query::optional(call, name));
+    let selectors = ["AppId", "NamespaceId", "VpcId"].map(|name| query::optional(call, name));
     let service_type = query::optional(call, "ServiceType")
         .map(|value| query::one_of(value, &SERVICE_TYPES))
         .transpose()?;
@@ -74,7 +74,7 @@ fn listed_services(
             || (registry_type == NACOS && entry.service.is_from_nacos());
         is_in_registry && service_type.is_none_or(|filter| filter == entry.service_type())
     };
-    let entries: Vec<CatalogueEntry> = match owners {
+    let entries: Vec<CatalogueEntry> = match selectors {
         [Some(app_id), None, None] => {
             let application = query::application(call, app_id, draft)?;
             select_page(

@@ -34,14 +34,17 @@ pub fn for_entry(
     deployment: &Deployment,
     draft: &mut Draft<'_>,
 ) -> Result<Option<WithWarnings<ServiceMethod>>, Failure> {
-    if entry.contracts.is_empty() && entry.definition.is_none() && deployment.instances.is_empty() {
+    if entry.contracts.is_empty()
+        && entry.definition_id.is_none()
+        && deployment.instances.is_empty()
+    {
         return Ok(None);
     }
 
-    if entry.is_published() {
+    if entry.is_published_in_nacos() {
         let tenant = entry.application.tenant();
         let published = dubbo::methods(
-            entry.definition.as_deref(),
+            entry.definition_id.as_deref(),
             deployment.instances.first(),
             &tenant,
             draft,

@@ -65,7 +65,7 @@ pub fn respond<D: Serialize>(
 ) -> Handled {
     match result {
         Ok(data) => {
-            let (request_id, trace_id) = ids(request);
+            let (request_id, trace_id) = request_and_trace_ids(request);
             let body = Success {
                 request_id,
                 message: "success",
@@ -90,7 +90,7 @@ pub fn respond<D: Serialize>(
 
 /// Builds the response to a refused request.
 pub fn refuse(request: &RegistryRequest, error: &CatalogueError) -> HandlerResponse {
-    let (request_id, trace_id) = ids(request);
+    let (request_id, trace_id) = request_and_trace_ids(request);
     let code = error.code();
     let body = ErrorResponse {
         request_id,
@@ -161,7 +161,7 @@ fn wants_xml(request: &RegistryRequest) -> bool {
 }
 
 /// Derives the request id and the trace id. They are unique because each request has a random seed.
-fn ids(request: &RegistryRequest) -> (String, String) {
+fn request_and_trace_ids(request: &RegistryRequest) -> (String, String) {
     let id = |purpose: &str| {
         Uuid::new_v5(
             &Uuid::NAMESPACE_OID,

@@ -29,14 +29,14 @@ pub fn clear_generated_names(method: &mut ServiceMethod) -> bool {
         return true;
     }
 
-    let is_label = method.controller.contains(['-', ' ']);
+    let is_tag = method.controller.contains(['-', ' ']);
     if method.controller.ends_with("-controller") {
         method.name = name_stem(&method.name).to_owned();
     }
-    if is_label {
+    if is_tag {
         method.controller.clear();
     }
-    is_label
+    is_tag
 }
 
 /// Two lists of the same methods, paired by path and verb.
@@ -55,11 +55,11 @@ pub struct PairedMethods {
 /// Strings are moved rather than copied, so the result is no larger than the two lists.
 pub fn pair_methods(described: Vec<ServiceMethod>, named: Vec<ServiceMethod>) -> PairedMethods {
     let mut by_path: BTreeMap<String, Vec<(ServiceMethod, bool)>> = BTreeMap::new();
-    let context = infer_context_path(&described, &named).to_owned();
+    let context_path = infer_context_path(&described, &named).to_owned();
     for method in described {
         let path = first_path(&method);
         by_path
-            .entry(path.strip_prefix(&context).unwrap_or(path).to_owned())
+            .entry(path.strip_prefix(&context_path).unwrap_or(path).to_owned())
             .or_default()
             .push((method, false));
     }

@@ -75,7 +75,7 @@ impl<'a> ContractReader<'a> {
             methods.push(method);
         }
 
-        Ok(merge_unrestricted(methods))
+        Ok(merge_any_verb_operations(methods))
     }
 
     /// Returns the Java type and the description of an operation's success response.
@@ -214,7 +214,7 @@ pub fn without_patterns(path: &str) -> String {
 
 /// Merges the operations of a mapping without a verb into one method. Frameworks describe such a
 /// mapping as one operation per verb.
-fn merge_unrestricted(mut methods: Vec<ServiceMethod>) -> Vec<ServiceMethod> {
+fn merge_any_verb_operations(mut methods: Vec<ServiceMethod>) -> Vec<ServiceMethod> {
     // The mappings of the frameworks do not include TRACE.
     let verb_count = VERBS.len() - 1;
     let Some(first) = methods
@@ -230,7 +230,7 @@ fn merge_unrestricted(mut methods: Vec<ServiceMethod>) -> Vec<ServiceMethod> {
         method
             .parameters
             .iter()
-            .map(|p| p.java_type.clone())
+            .map(|parameter| parameter.java_type.clone())
             .collect::<Vec<_>>()
     };
     let is_same_handler = |method: &ServiceMethod| {

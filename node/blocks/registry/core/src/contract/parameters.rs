@@ -19,11 +19,11 @@ impl<'a> ContractReader<'a> {
     /// Derives the parameters of a method. The body of OpenAPI 3 comes last.
     pub fn parameters(
         &mut self,
-        path: &'a Value,
+        path_item: &'a Value,
         operation: &'a Value,
     ) -> Result<Vec<MethodParameter>, MethodsTooLarge> {
         let mut parameters = Vec::new();
-        for parameter in self.declared_parameters(path, operation) {
+        for parameter in self.declared_parameters(path_item, operation) {
             let name = text(parameter, "name").unwrap_or_default();
             if let Some(schema) = parameter
                 .get("schema")
@@ -45,7 +45,11 @@ impl<'a> ContractReader<'a> {
 
     /// Returns the parameters of the path, then those of the operation. The latter override any
     /// with the same name and location.
-    pub fn declared_parameters(&mut self, path: &'a Value, operation: &'a Value) -> Vec<&'a Value> {
+    pub fn declared_parameters(
+        &mut self,
+        path_item: &'a Value,
+        operation: &'a Value,
+    ) -> Vec<&'a Value> {
         let declared_in = |owner: &'a Value| {
             owner
                 .get("parameters")
@@ -56,7 +60,7 @@ impl<'a> ContractReader<'a> {
 
         let mut merged: Vec<&'a Value> = Vec::new();
         let mut positions = BTreeMap::new();
-        for parameter in declared_in(path)
+        for parameter in declared_in(path_item)
             .take(MAX_PARAMETERS)
             .chain(declared_in(operation).take(MAX_PARAMETERS))
         {

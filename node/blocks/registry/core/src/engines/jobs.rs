@@ -21,7 +21,7 @@ pub fn finish(
 ) -> HandlerResponse {
     engine.last_job += 1;
     let id = engine.id();
-    let time = call.request.now * 1000;
+    let time_millis = call.request.now * 1000;
     let job = json!({
         "id": engine.last_job,
         "engineId": id,
@@ -30,8 +30,8 @@ pub fn finish(
         "status": "Finished",
         "scheduling": 0,
         "createUser": caller_name(call),
-        "startTime": time,
-        "endTime": time,
+        "startTime": time_millis,
+        "endTime": time_millis,
         "context": null,
         "tasks": [],
     });

@@ -74,13 +74,13 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 fn validate_new_engine(body: &NewEngine, call: &Call<'_>) -> Result<(), RegistryError> {
     let name = &body.name;
-    let valid = (3..=26).contains(&name.len())
+    let is_valid_name = (3..=26).contains(&name.len())
         && name.starts_with(|letter: char| letter.is_ascii_alphabetic())
         && name.ends_with(|letter: char| letter.is_ascii_alphanumeric())
         && name
             .chars()
             .all(|letter| letter.is_ascii_alphanumeric() || letter == '-');
-    if !valid {
+    if !is_valid_name {
         let rule = "the name has 3 to 26 letters, digits and '-', begins with a letter and does \
                     not end with '-'";
         return Err(RegistryError::invalid(rule));
@@ -130,9 +130,9 @@ fn ensure_capacity(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<(), Failure
         .into());
     }
 
-    let full = 1 + rows.len() >= quota;
+    let has_too_many_rows = 1 + rows.len() >= quota;
     for engine in rows.iter().filter(|engine| engine.deleted.is_some()) {
-        if full || engine.is_expired(call.request.now) {
+        if has_too_many_rows || engine.is_expired(call.request.now) {
             let key = rows::engine_key(&engine.id());
             // The commit is refused if the engine has been created again by then.
             draft.get(&key)?;
@@ -155,11 +155,11 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if engine.name == DEFAULT_ENGINE {
         return Err(refuse("always exists").into());
     }
-    if draft.has_prefix(&engine.instances()) {
+    if draft.has_prefix(&engine.instances_prefix()) {
         return Err(refuse("has live instances").into());
     }
 
-    draft.expect_empty_prefix(&engine.instances());
+    draft.expect_empty_prefix(&engine.instances_prefix());
     rows::clear_domain(&engine.name, draft)?;
 
     let deleted = EngineRow {

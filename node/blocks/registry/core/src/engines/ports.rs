@@ -211,9 +211,9 @@ pub(super) fn url_for_port(port: u16, call: &Call<'_>, draft: &Draft<'_>) -> Opt
 
 /// Whether another node serves the registry on the host of this one. Only one of them can have the
 /// port of an engine.
-pub fn shares_host(stored: &RowStore, own_instance_id: &str) -> bool {
-    let (local, others): (Vec<_>, Vec<_>) =
-        serving_nodes(&Draft::new(stored, &|_| None, 0)).partition(|(id, _)| id == own_instance_id);
+pub fn shares_host(stored: &RowStore, local_instance_id: &str) -> bool {
+    let (local, others): (Vec<_>, Vec<_>) = serving_nodes(&Draft::new(stored, &|_| None, 0))
+        .partition(|(id, _)| id == local_instance_id);
     local
         .iter()
         .any(|(_, local)| others.iter().any(|(_, other)| other.host() == local.host()))

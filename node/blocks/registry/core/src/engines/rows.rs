@@ -65,7 +65,7 @@ impl EngineRow {
     }
 
     /// Returns the key prefix of all instances in the engine's domain.
-    pub fn instances(&self) -> RowKey<IgnoredAny> {
+    pub fn instances_prefix(&self) -> RowKey<IgnoredAny> {
         RowKey::new(RegistryTable::Instance, &[&self.name])
     }
 }

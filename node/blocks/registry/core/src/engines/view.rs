@@ -52,7 +52,7 @@ fn query_number(call: &Call<'_>, name: &str, default: usize) -> Result<usize, Re
 
 fn list_item(engine: &EngineRow, call: &Call<'_>, draft: &Draft<'_>) -> Value {
     let limit = call.settings.quotas.instances;
-    let used = draft.scan_raw(&engine.instances()).count();
+    let used = draft.scan_raw(&engine.instances_prefix()).count();
 
     let mut item = common_fields(engine, call);
     extend(&mut item, entrypoint(engine, call, draft));
@@ -72,7 +72,7 @@ fn list_item(engine: &EngineRow, call: &Call<'_>, draft: &Draft<'_>) -> Value {
 pub fn detail(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let engine = rows::required(call, draft)?;
     let cluster = &call.settings.cluster;
-    let history = &call.settings.history;
+    let cluster_id = &call.settings.history;
     let nodes: Vec<Value> = cluster.nodes.iter().map(render_node).collect();
 
     let mut detail = common_fields(&engine, call);
@@ -86,7 +86,7 @@ pub fn detail(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
                 "engineId": engine.id(),
                 "specType": SPEC_TYPE,
                 "cluster": cluster.name,
-                "clusterId": history,
+                "clusterId": cluster_id,
                 "clusterNodes": {"clusterNodes": nodes},
                 "flavor": engine.flavor,
                 "region": null,

@@ -79,11 +79,11 @@ pub(crate) fn count_restored(
     let key = RowKey::<DomainSummary>::new(RegistryTable::ConfigurationChange, &[domain]);
     let before = raised_summary(call, &key, draft)?;
     let prefix = RowKey::<IgnoredAny>::new(RegistryTable::Configuration, &[domain]);
-    let values = draft.scan(&prefix)?.len();
+    let value_count = draft.scan(&prefix)?.len();
 
     let after = DomainSummary {
         changes: before.changes + 1,
-        values,
+        values: value_count,
         ..before
     };
     draft.put(&key, &after);
@@ -126,7 +126,7 @@ fn raised_summary(
 
 impl DomainEditor<'_, '_> {
     pub fn find(&mut self, id: &str) -> Result<Option<ConfigRow>, Failure> {
-        self.draft.get(&self.tenant.key_value(id))
+        self.draft.get(&self.tenant.config_value(id))
     }
 
     /// Finds the value that has the key and the labels of `new`.
@@ -213,7 +213,7 @@ impl DomainEditor<'_, '_> {
         }
 
         for id in &existing {
-            self.draft.delete(&self.tenant.key_value(id));
+            self.draft.delete(&self.tenant.config_value(id));
             self.draft.delete_prefix(&self.tenant.past_values(id));
         }
 
@@ -243,7 +243,7 @@ impl DomainEditor<'_, '_> {
             texts,
             writer: self.writer.clone(),
         };
-        let key = self.tenant.key_value(&stored.shown.id);
+        let key = self.tenant.config_value(&stored.shown.id);
         if stored.shown.value.len() <= SHORT_TEXT {
             self.draft.put(&key, &stored);
             return stored.shown;

@@ -178,9 +178,11 @@ pub fn export(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     check_items(ids.len())?;
 
     let mut selected: Vec<ConfigRow> = if ids.is_empty() {
-        draft.scan(&call.tenant.key_values())?
+        draft.scan(&call.tenant.config_values())?
     } else {
-        let rows = ids.iter().map(|id| draft.peek(&call.tenant.key_value(id)));
+        let rows = ids
+            .iter()
+            .map(|id| draft.peek(&call.tenant.config_value(id)));
         rows.filter_map(Result::transpose)
             .collect::<Result<_, _>>()?
     };

@@ -60,11 +60,14 @@ pub fn json_body<T: DeserializeOwned>(call: &Call<'_>) -> Result<T, Failure> {
 }
 
 pub fn read<T: DeserializeOwned>(text: &[u8]) -> Result<T, KieError> {
-    read_names(text, &FIELD_NAMES)
+    read_with_field_names(text, &FIELD_NAMES)
 }
 
 /// Reads a `T`, whose fields have these names. Names that are not among them stay as they are.
-pub fn read_names<T: DeserializeOwned>(text: &[u8], names: &[&str]) -> Result<T, KieError> {
+pub fn read_with_field_names<T: DeserializeOwned>(
+    text: &[u8],
+    names: &[&str],
+) -> Result<T, KieError> {
     if text.len() > MAX_BODY {
         return Err(KieError::invalid(format!(
             "the body has {} bytes, the limit is {MAX_BODY}",

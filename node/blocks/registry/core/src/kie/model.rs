@@ -93,7 +93,7 @@ pub struct ConfigRow {
 impl ConfigRow {
     /// The size of the history in bytes. Each entry has the key, the labels and a text.
     pub fn history_bytes(&self) -> usize {
-        let labels: usize = self
+        let label_bytes: usize = self
             .shown
             .labels
             .iter()
@@ -101,7 +101,7 @@ impl ConfigRow {
             .sum();
         self.texts
             .iter()
-            .map(|(_, length)| self.shown.key.len() + labels + length)
+            .map(|(_, length)| self.shown.key.len() + label_bytes + length)
             .sum()
     }
 

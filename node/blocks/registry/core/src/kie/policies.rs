@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 
 use super::edit::edit;
 use super::error::KieError;
-use super::input::read_names;
+use super::input::read_with_field_names;
 use super::model::{ConfigRow, ConfigValue, NewConfigValue};
 use super::policy_kind::{MATCH_GROUP, POLICY_KINDS, PolicyKind};
 use super::query::list_order;
@@ -66,7 +66,7 @@ fn parse_spec(text: &str, draft: &mut Draft<'_>) -> Option<Map<String, Value>> {
 
 fn policy_body(call: &Call<'_>) -> Result<(&'static PolicyKind, GovernancePolicy), KieError> {
     let kind = PolicyKind::from_name(call.parameter(1))?;
-    let policy: GovernancePolicy = read_names(&call.request.body, &[])?;
+    let policy: GovernancePolicy = read_with_field_names(&call.request.body, &[])?;
     kind.check(&policy.spec)?;
     Ok((kind, policy))
 }
@@ -137,7 +137,7 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let policy = required_policy(call, draft)?;
     let mut ids = BTreeSet::from([policy.id.clone()]);
     if policy.kind == MATCH_GROUP {
-        let stored = draft.scan(&call.tenant.key_values())?;
+        let stored = draft.scan(&call.tenant.config_values())?;
         let others = stored
             .into_iter()
             .map(|stored| stored.shown)
@@ -169,7 +169,7 @@ fn find_policies(
         )
     });
 
-    let mut rows = draft.scan(&call.tenant.key_values())?;
+    let mut rows = draft.scan(&call.tenant.config_values())?;
     rows.retain(|ConfigRow { shown, .. }| {
         let has_label = |(name, value): &(&str, Option<&str>)| {
             value.is_none_or(|value| shown.labels.get(*name).is_some_and(|label| label == value))

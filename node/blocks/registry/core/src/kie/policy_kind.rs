@@ -10,7 +10,7 @@ pub struct PolicyKind {
     /// The name in keys of configuration values, from which clients read their policies.
     pub key: &'static str,
     /// The field that every specification of this kind must have.
-    required: &'static str,
+    required_field: &'static str,
     /// The forms that these fields must have if they are present.
     forms: &'static [(&'static str, FieldForm)],
 }
@@ -74,13 +74,13 @@ pub const POLICY_KINDS: [PolicyKind; 8] = [
 const fn kind(
     name: &'static str,
     key: &'static str,
-    required: &'static str,
+    required_field: &'static str,
     forms: &'static [(&'static str, FieldForm)],
 ) -> PolicyKind {
     PolicyKind {
         name,
         key,
-        required,
+        required_field,
         forms,
     }
 }
@@ -114,8 +114,8 @@ impl PolicyKind {
             )))
         };
 
-        if !spec.contains_key(self.required) {
-            return refuse(self.required, "is required");
+        if !spec.contains_key(self.required_field) {
+            return refuse(self.required_field, "is required");
         }
         for (field, form) in self.forms {
             if let Some(rule) = spec.get(*field).and_then(|value| form.violation(value)) {

@@ -12,7 +12,7 @@ use crate::draft::Draft;
 use crate::request::RegistryRequest;
 use crate::store::{RowChange, RowStore, StoredRow};
 
-/// A pending long poll. The node waits up to `timeout` for a change that [`ends`](PollWait::ends)
+/// A pending long poll. The node waits up to `timeout` for a change that [`ends`](PollWait::is_ended_by)
 /// it, and then runs the handler with `follow_up`.
 #[derive(Debug)]
 pub struct PollWait {
@@ -48,7 +48,7 @@ pub fn plan_poll(request: &RegistryRequest, stored: &RowStore) -> Option<PollWai
         .push(("revision".to_owned(), summary.revision().to_string()));
 
     Some(PollWait {
-        prefix: tenant.key_values().bytes().clone(),
+        prefix: tenant.config_values().bytes().clone(),
         timeout,
         follow_up,
         labels: query.labels,
@@ -57,7 +57,7 @@ pub fn plan_poll(request: &RegistryRequest, stored: &RowStore) -> Option<PollWai
 
 impl PollWait {
     /// Whether the change is one that the client waits for.
-    pub fn ends(&self, change: &RowChange) -> bool {
+    pub fn is_ended_by(&self, change: &RowChange) -> bool {
         let has_labels = |row: &StoredRow| {
             let stored = serde_json::from_slice::<ConfigRow>(row.value());
             stored.is_ok_and(|stored| self.labels.accepts(&stored.shown.labels))

@@ -133,7 +133,7 @@ impl ValueQuery {
         tenant: &Tenant,
         draft: &mut Draft<'_>,
     ) -> Result<(usize, Vec<ConfigValue>), Failure> {
-        let mut matches = draft.scan(&tenant.key_values())?;
+        let mut matches = draft.scan(&tenant.config_values())?;
         let wildcard_length = if let Some(KeyPattern::Wildcard(pattern)) = &self.key {
             pattern.len()
         } else {

@@ -6,11 +6,11 @@ use crate::tenant::Tenant;
 
 impl Tenant {
     /// Returns the key prefix of all configuration values of the tenant.
-    pub(crate) fn key_values(&self) -> RowKey<ConfigRow> {
+    pub(crate) fn config_values(&self) -> RowKey<ConfigRow> {
         RowKey::new(RegistryTable::Configuration, &[&self.domain, &self.project])
     }
 
-    pub(crate) fn key_value(&self, id: &str) -> RowKey<ConfigRow> {
+    pub(crate) fn config_value(&self, id: &str) -> RowKey<ConfigRow> {
         RowKey::new(
             RegistryTable::Configuration,
             &[&self.domain, &self.project, id],
@@ -19,8 +19,8 @@ impl Tenant {
 
     /// Returns the key of a value at one revision.
     pub(crate) fn past_value(&self, id: &str, revision: u64) -> RowKey<ConfigValue> {
-        let texts = [&*self.domain, &*self.project, id, &revision.to_string()];
-        RowKey::new(RegistryTable::ConfigurationHistory, &texts)
+        let parts = [&*self.domain, &*self.project, id, &revision.to_string()];
+        RowKey::new(RegistryTable::ConfigurationHistory, &parts)
     }
 
     /// Returns the key prefix of all revisions of a value.

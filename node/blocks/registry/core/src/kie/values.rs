@@ -51,7 +51,7 @@ pub fn create_value(
 
 /// Loads the value named in the path, or fails with error 404001.
 pub fn required(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<ConfigValue, Failure> {
-    let stored = draft.peek(&call.tenant.key_value(call.parameter(2)))?;
+    let stored = draft.peek(&call.tenant.config_value(call.parameter(2)))?;
     let values = with_texts(stored.into_iter().collect(), &call.tenant, draft)?;
     Ok(values.into_iter().next().ok_or_else(KieError::not_found)?)
 }
@@ -140,7 +140,7 @@ pub fn history(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     // The original server returns this error rather than 404.
     let unknown = || KieError::plain(KieErrorCode::Internal);
     let stored = draft
-        .peek(&call.tenant.key_value(id))?
+        .peek(&call.tenant.config_value(id))?
         .ok_or_else(unknown)?;
 
     let mut long_texts = LongTexts::new(draft, &call.tenant);

@@ -51,8 +51,8 @@ struct PublicationBody {
 
 /// `GET configs/{group}/{data id}`
 pub(super) fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let stored = draft.peek(&call.tenant.key_value(&id_in_path(call)))?;
-    let value = contents(stored, &call.tenant, draft)?
+    let stored = draft.peek(&call.tenant.config_value(&id_in_path(call)))?;
+    let value = enabled_values(stored, &call.tenant, draft)?
         .pop()
         .ok_or_else(KieError::not_found)?;
     Ok(HandlerResponse::json(&json!({
@@ -68,9 +68,9 @@ pub(super) fn compare(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
     let mut stored = Vec::new();
     for config in &body.config_listen_contexts {
-        stored.extend(draft.peek(&call.tenant.key_value(&id(config)))?);
+        stored.extend(draft.peek(&call.tenant.config_value(&id(config)))?);
     }
-    let values = contents(stored, &call.tenant, draft)?;
+    let values = enabled_values(stored, &call.tenant, draft)?;
     let digests: BTreeMap<_, _> = values
         .iter()
         .map(|value| (&value.id, content_md5(value)))
@@ -115,12 +115,12 @@ pub(super) fn publish(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     check_value(&new)?;
     new.labels = group_labels(call.parameter(1));
 
-    let stored = draft.get(&call.tenant.key_value(&id_in_path(call)))?;
+    let stored = draft.get(&call.tenant.config_value(&id_in_path(call)))?;
     if stored.is_some() {
         check_update(call, "config", draft)?;
     }
     if !body.cas_md5.is_empty()
-        && contents(stored.clone(), &call.tenant, draft)?
+        && enabled_values(stored.clone(), &call.tenant, draft)?
             .iter()
             .any(|value| content_md5(value) != body.cas_md5)
     {
@@ -150,7 +150,7 @@ pub(super) fn remove(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 }
 
 /// Returns the enabled values among `stored`, with their texts.
-pub(crate) fn contents(
+pub(crate) fn enabled_values(
     stored: impl IntoIterator<Item = ConfigRow>,
     tenant: &Tenant,
     draft: &mut Draft<'_>,

@@ -142,7 +142,7 @@ impl NacosMessage {
             ),
             ("SubscribeServiceRequest", _) => {
                 let interest = NacosInterest::Service(service()?, clusters);
-                let (find, name) = interest.read();
+                let (find, name) = interest.read_operation();
                 subscription(find, name.clone(), vec![interest])
             }
             ("ConfigQueryRequest", _) => Run(Get, config()?),

@@ -112,7 +112,7 @@ impl NacosOperation {
     ///
     /// A list of instances is stamped with `now`. A client ignores a list that is older than its
     /// own.
-    pub fn fields(&self, name: &NacosName, response: Bytes, now: Timestamp) -> Bytes {
+    pub fn response_fields(&self, name: &NacosName, response: Bytes, now: Timestamp) -> Bytes {
         match self {
             Self::Register | Self::Deregister => Bytes::from_static(b"{}"),
             Self::Find { clusters, .. } => {

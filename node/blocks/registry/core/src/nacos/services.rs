@@ -68,7 +68,7 @@ pub fn register(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         |_, _| true,
         draft,
     )?);
-    remove_others(call, &service.service_id, &ids, draft)?;
+    remove_connection_instances(call, &service.service_id, &ids, draft)?;
 
     let leases = ids
         .into_iter()
@@ -85,7 +85,7 @@ pub fn deregister(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         version: VERSION,
     };
     if let Some(service_id) = draft.peek(&call.tenant.service_name(name))? {
-        remove_others(call, &service_id, &BTreeSet::new(), draft)?;
+        remove_connection_instances(call, &service_id, &BTreeSet::new(), draft)?;
     }
     Ok(HandlerResponse::json_text("[]"))
 }
@@ -121,7 +121,7 @@ fn new_service(call: &Call<'_>) -> Result<MicroService, RegistryError> {
 }
 
 /// Removes the instances of the caller's connection that are not among `retained`.
-fn remove_others(
+fn remove_connection_instances(
     call: &Call<'_>,
     service_id: &str,
     retained: &BTreeSet<String>,

@@ -20,7 +20,7 @@ pub enum NacosInterest {
 
 impl NacosInterest {
     /// The read that the client must be allowed to make.
-    pub fn read(&self) -> (NacosOperation, &NacosName) {
+    pub fn read_operation(&self) -> (NacosOperation, &NacosName) {
         match self {
             Self::Service(name, clusters) => (
                 NacosOperation::Find {
@@ -44,7 +44,7 @@ impl NacosInterest {
                 NacosSubject::service(&tenant, ["", name.application(), &name.name])
             }
             Self::Config(name) => {
-                let key = tenant.key_value(&config_id(&tenant, &name.group, &name.name));
+                let key = tenant.config_value(&config_id(&tenant, &name.group, &name.name));
                 NacosSubject(key.bytes()[..].into())
             }
         }

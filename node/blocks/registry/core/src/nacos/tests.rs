@@ -49,7 +49,7 @@ impl MessageSender {
                 .run(&self.http.app.iter().fold(request, through_sidecar));
             self.http.changes = changes;
             if response.status == 200 {
-                Ok(operation.fields(&name, response.body, Default::default()))
+                Ok(operation.response_fields(&name, response.body, Default::default()))
             } else {
                 Err(response.into())
             }

@@ -103,7 +103,7 @@ pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>
     if let Some(consumer) = dependencies
         .first()
         .map(|dependency| &dependency.consumer_id)
-        && owns(call, app, consumer, draft)?
+        && owns_service(call, app, consumer, draft)?
     {
         draft.record_dependencies(dependencies);
     }
@@ -138,10 +138,10 @@ fn changed_names(
     let is_cleanup = |key: &[u8]| {
         call.request.verb == Some(Verb::Delete) && RegistryTable::Provider.contains(key)
     };
-    let parts = written
+    let service_keys = written
         .chain(renewed)
-        .filter(|key| is_service_part(key) && !is_cleanup(key));
-    let service_ids: BTreeSet<String> = parts
+        .filter(|key| is_service_row(key) && !is_cleanup(key));
+    let service_ids: BTreeSet<String> = service_keys
         .filter_map(|key| decode_parts(key).into_iter().nth(2))
         .collect();
 
@@ -220,7 +220,7 @@ fn check_usage(call: &Call<'_>, app: &SidecarCaller, draft: &mut Draft<'_>) -> R
     let mut grown = Vec::new();
     for write in draft.writes() {
         if let RowWrite::Put { key, value } = write
-            && is_service_part(key)
+            && is_service_row(key)
             && (rows.is_enlarged_by(write)
                 || contract_growth(key, value, rows.get(key).map(|row| row.value())) > 0)
         {
@@ -268,7 +268,7 @@ fn check_values(call: &Call<'_>, app: &SidecarCaller, draft: &Draft<'_>) -> Resu
     )))
 }
 
-fn owns(
+fn owns_service(
     call: &Call<'_>,
     app: &SidecarCaller,
     service_id: &str,
@@ -282,7 +282,7 @@ fn owns(
         .is_some_and(|owners| owners.apps.contains(&app.app_id)))
 }
 
-fn is_service_part(key: &[u8]) -> bool {
+fn is_service_row(key: &[u8]) -> bool {
     SERVICE_TABLES.into_iter().any(|table| table.contains(key))
 }
 

@@ -85,9 +85,9 @@ pub fn query(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     }
 
     // Unless the consumer exists, every item fails.
-    let seeker = DiscoveryCaller::from_call(call, draft);
-    let services = find_services(call, &seeker, &services, draft)?;
-    let instances = find_instances(call, &seeker, &instances, draft)?;
+    let caller = DiscoveryCaller::from_call(call, draft);
+    let services = find_services(call, &caller, &services, draft)?;
+    let instances = find_instances(call, &caller, &instances, draft)?;
 
     let mut body = b"{".to_vec();
     services.write("services", &mut body);
@@ -98,7 +98,7 @@ pub fn query(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 fn find_services(
     call: &Call<'_>,
-    seeker: &Result<DiscoveryCaller, Failure>,
+    caller: &Result<DiscoveryCaller, Failure>,
     items: &[ServiceItem],
     draft: &mut Draft<'_>,
 ) -> Result<BatchResults, Failure> {
@@ -107,8 +107,8 @@ fn find_services(
 
     let mut results = BatchResults::default();
     for (index, (item, query)) in items.iter().zip(&queries).enumerate() {
-        let seeker = seeker.as_ref().map_err(Failure::clone);
-        match seeker.and_then(|seeker| find_providers(call, seeker, query, draft)) {
+        let caller = caller.as_ref().map_err(Failure::clone);
+        match caller.and_then(|caller| find_providers(call, caller, query, draft)) {
             Ok(providers) => {
                 let revision = providers.revision(&call.settings.history, draft);
                 results.add(index, &item.rev, &revision, |body| {
@@ -138,7 +138,7 @@ fn provider_query(item: &ServiceItem) -> Result<ProviderQuery<'_>, RegistryError
 
 fn find_instances(
     call: &Call<'_>,
-    seeker: &Result<DiscoveryCaller, Failure>,
+    caller: &Result<DiscoveryCaller, Failure>,
     items: &[InstanceItem],
     draft: &Draft<'_>,
 ) -> Result<BatchResults, Failure> {
@@ -146,8 +146,8 @@ fn find_instances(
 
     let mut results = BatchResults::default();
     for (index, (item, key)) in items.iter().zip(keys).enumerate() {
-        let seeker = seeker.as_ref().map_err(Failure::clone);
-        match seeker.and_then(|seeker| find_instance(call, seeker, key, &[], draft)) {
+        let caller = caller.as_ref().map_err(Failure::clone);
+        match caller.and_then(|caller| find_instance(call, caller, key, &[], draft)) {
             Ok((provider, instance)) => {
                 let revision = provider.revision(&call.settings.history, draft);
                 results.add(index, &item.rev, &revision, |body| {

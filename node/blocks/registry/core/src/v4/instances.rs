@@ -86,11 +86,11 @@ pub(crate) fn add(
     // A restarted node may have the same id but other ports or properties. Only then is the row
     // replaced.
     let should_replace = |stored: &MicroServiceInstance, instance: &MicroServiceInstance| {
-        let has_properties = instance.properties.iter().all(|(name, value)| {
+        let has_same_properties = instance.properties.iter().all(|(name, value)| {
             stored.properties.get(name) == Some(value)
                 || call.settings.instance_properties.contains_key(name)
         });
-        call.request.is_internal && (stored.endpoints != instance.endpoints || !has_properties)
+        call.request.is_internal && (stored.endpoints != instance.endpoints || !has_same_properties)
     };
     put_all(call, service, instances, should_replace, draft)
 }
@@ -228,8 +228,12 @@ fn validate_instance(instance: &MicroServiceInstance) -> Result<(), RegistryErro
         validate::no_whitespace("healthCheck.url", &check.url, MAX_INSTANCE)?;
     }
 
-    if let Some(center) = &instance.data_center_info {
-        for name in [&center.name, &center.region, &center.available_zone] {
+    if let Some(data_center) = &instance.data_center_info {
+        for name in [
+            &data_center.name,
+            &data_center.region,
+            &data_center.available_zone,
+        ] {
             validate::non_empty("dataCenterInfo", name, 128)?;
             validate::charset("dataCenterInfo", name, "_.-", 128)?;
         }
@@ -261,11 +265,11 @@ pub(crate) fn unregister(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// # Errors
 ///
 /// [`Failure::Corrupt`]: a stored row cannot be read.
-pub fn remove_expired(rows: &[Bytes], draft: &mut Draft<'_>) -> Result<(), Failure> {
+pub fn remove_expired(row_keys: &[Bytes], draft: &mut Draft<'_>) -> Result<(), Failure> {
     let mut services = BTreeSet::new();
-    for row in rows {
+    for row_key in row_keys {
         let Ok([domain, project, service_id, instance_id]) =
-            <[String; 4]>::try_from(keys::decode_parts(row))
+            <[String; 4]>::try_from(keys::decode_parts(row_key))
         else {
             continue;
         };

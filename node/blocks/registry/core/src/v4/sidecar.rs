@@ -120,13 +120,18 @@ impl SidecarContract {
     }
 
     /// Builds the request that checks whether the service has a contract of this name.
-    pub fn existence_request(&self, tenant: &Tenant, service: &str, now: i64) -> RegistryRequest {
+    pub fn existence_request(
+        &self,
+        tenant: &Tenant,
+        service_id: &str,
+        now: i64,
+    ) -> RegistryRequest {
         let path = ["v4", &tenant.project, "registry", "existence"];
         let mut request = RegistryRequest::internal(Verb::Get, &path, &tenant.domain, "", now);
 
         let query = [
             ("type", "schema"),
-            ("serviceId", service),
+            ("serviceId", service_id),
             ("schemaId", &self.name),
         ];
         request.query = query
@@ -146,13 +151,13 @@ impl SidecarContract {
     }
 
     /// Builds the request that uploads this contract to the service.
-    pub fn upload_request(&self, tenant: &Tenant, service: &str, now: i64) -> RegistryRequest {
+    pub fn upload_request(&self, tenant: &Tenant, service_id: &str, now: i64) -> RegistryRequest {
         let path = [
             "v4",
             &tenant.project,
             "registry",
             "microservices",
-            service,
+            service_id,
             "schemas",
             &self.name,
         ];
@@ -165,7 +170,7 @@ impl SidecarContract {
 /// epoch.
 pub fn change_status(
     tenant: &Tenant,
-    [service, instance]: [&str; 2],
+    [service_id, instance_id]: [&str; 2],
     status: RegisteredStatus,
     now: i64,
 ) -> RegistryRequest {
@@ -174,9 +179,9 @@ pub fn change_status(
         &tenant.project,
         "registry",
         "microservices",
-        service,
+        service_id,
         "instances",
-        instance,
+        instance_id,
         "status",
     ];
 
@@ -189,15 +194,19 @@ pub fn change_status(
 
 /// Builds the request that removes an instance but not its service. `now` is in seconds since the
 /// Unix epoch.
-pub fn unregister(tenant: &Tenant, [service, instance]: [&str; 2], now: i64) -> RegistryRequest {
+pub fn unregister(
+    tenant: &Tenant,
+    [service_id, instance_id]: [&str; 2],
+    now: i64,
+) -> RegistryRequest {
     let path = [
         "v4",
         &tenant.project,
         "registry",
         "microservices",
-        service,
+        service_id,
         "instances",
-        instance,
+        instance_id,
     ];
     RegistryRequest::internal(Verb::Delete, &path, &tenant.domain, "", now)
 }

@@ -36,7 +36,7 @@ impl NamedKieValue {
         domain: Option<String>,
         project: Option<String>,
         key: String,
-        pairs: Option<String>,
+        label_list: Option<String>,
     ) -> Result<Self, ApiError> {
         let or_default = |text: Option<String>| text.unwrap_or_else(|| "default".to_owned());
         let tenant = Tenant {
@@ -50,9 +50,9 @@ impl NamedKieValue {
             ));
         }
 
-        let pairs = pairs.unwrap_or_default();
+        let label_list = label_list.unwrap_or_default();
         let mut labels = BTreeMap::new();
-        for label in pairs.split(',').filter(|label| !label.is_empty()) {
+        for label in label_list.split(',').filter(|label| !label.is_empty()) {
             let pair = label.split_once('=');
             let (name, value) =
                 pair.ok_or_else(|| ApiError::bad_request("labels is name=value,name=value"))?;
@@ -73,7 +73,7 @@ impl NamedKieValue {
 /// # Errors
 ///
 /// The cursor is invalid, or the rows are unavailable or corrupt.
-pub async fn items(
+pub async fn list_values(
     registry: &ServiceRegistry,
     request: ListKieValues,
 ) -> Result<SettingPage, ApiError> {
@@ -149,7 +149,7 @@ pub async fn history(
     )
     .await?;
 
-    let version = |past: &Value| SettingVersion {
+    let to_version = |past: &Value| SettingVersion {
         value: past["value"].as_str().map(str::to_owned),
         at: past["update_time"]
             .as_i64()
@@ -159,7 +159,7 @@ pub async fn history(
         .as_array()
         .into_iter()
         .flatten()
-        .map(version)
+        .map(to_version)
         .collect();
     Ok(SettingHistory { versions })
 }

@@ -50,7 +50,7 @@ pub async fn services(
 
     let ListingPage { rows, next } = read_rows(registry, |rows| listing.services(rows)).await?;
     let rows = rows.into_iter().map(|row| RegisteredService {
-        service: label(row.service),
+        service: service_label(row.service),
         instances: row.instances,
         up: row.up,
         registered_by: row.registered_by,
@@ -89,7 +89,7 @@ pub async fn instances(
 
     let ListingPage { rows, next } = read_rows(registry, |rows| listing.instances(rows)).await?;
     let rows = rows.into_iter().map(|row| ServiceInstanceRow {
-        service: label(row.service),
+        service: service_label(row.service),
         instance_id: row.instance_id,
         host: row.host,
         status: row.status,
@@ -128,7 +128,7 @@ pub async fn schemas(
 
     let ListingPage { rows, next } = read_rows(registry, |rows| listing.schemas(rows)).await?;
     let rows = rows.into_iter().map(|row| ServiceSchemaRow {
-        service: label(row.service),
+        service: service_label(row.service),
         schema: row.schema,
         size: row.size,
         summary: row.summary,
@@ -193,7 +193,7 @@ pub async fn methods(
     })
 }
 
-fn label(service: ServiceIdentity) -> ServiceLabel {
+fn service_label(service: ServiceIdentity) -> ServiceLabel {
     let ServiceIdentity {
         domain,
         project,
@@ -266,8 +266,9 @@ pub async fn read_rows<T>(
     registry: &ServiceRegistry,
     read: impl FnOnce(&RowStore) -> Result<T, Failure>,
 ) -> Result<T, ApiError> {
-    let page = registry.read_rows(read).await;
-    page.ok_or_else(|| try_later("this node has not received the registry's rows yet"))?
+    let result = registry.read_rows(read).await;
+    result
+        .ok_or_else(|| try_later("this node has not received the registry's rows yet"))?
         .map_err(unreadable_row)
 }
 

@@ -49,7 +49,7 @@ impl NacosConnection {
             let response = session
                 .run(&operation, &name, login, message.body.clone())
                 .await?;
-            Ok(operation.fields(&name, response, clock::wall()))
+            Ok(operation.response_fields(&name, response, clock::wall()))
         };
 
         match self.parse(message).await? {
@@ -67,12 +67,15 @@ impl NacosConnection {
                 )
             }
             NacosRequest::Setup { .. } => Err(NacosRefusal::no_session()),
-            NacosRequest::HealthCheck => self.session().await.map(|_| Bytes::from_static(b"{}")),
+            NacosRequest::HealthCheck => self
+                .wait_for_session()
+                .await
+                .map(|_| Bytes::from_static(b"{}")),
             NacosRequest::Run(operation, name) => {
-                run(&*self.session().await?, operation, name).await
+                run(&*self.wait_for_session().await?, operation, name).await
             }
             NacosRequest::Subscribe(operation, name, interests) => {
-                let session = self.session().await?;
+                let session = self.wait_for_session().await?;
                 // Subscribe before reading, so that no change is missed in between.
                 session.subscribe(&interests, login)?;
                 let fields = run(&session, operation, name).await?;
@@ -83,7 +86,7 @@ impl NacosConnection {
                 Ok(fields)
             }
             NacosRequest::Unsubscribe(operation, name, interests) => {
-                let session = self.session().await?;
+                let session = self.wait_for_session().await?;
                 session.unsubscribe(&interests);
                 run(&session, operation, name).await
             }
@@ -105,7 +108,7 @@ impl NacosConnection {
     }
 
     /// Returns the open session, and resets its idle counter.
-    async fn session(&self) -> Result<Arc<NacosSession>, NacosRefusal> {
+    async fn wait_for_session(&self) -> Result<Arc<NacosSession>, NacosRefusal> {
         let _ = tokio::time::timeout(
             SESSION_TIMEOUT,
             self.session.subscribe().wait_for(Option::is_some),

@@ -12,7 +12,7 @@ use http::HeaderValue;
 use prost::{Message, Name};
 
 /// The maximum size of a message's kind and headers, in bytes.
-const MAX_METADATA: usize = 16 << 10;
+const MAX_METADATA_BYTES: usize = 16 << 10;
 
 /// A message as gRPC carries it.
 #[derive(Clone, PartialEq, Message)]
@@ -45,10 +45,10 @@ impl NacosEnvelope {
     ///
     /// The metadata is too large or malformed.
     pub fn open(self) -> Result<(NacosMessage, Option<HeaderValue>), GrpcStatus> {
-        if self.metadata.len() > MAX_METADATA {
+        if self.metadata.len() > MAX_METADATA_BYTES {
             return Err(GrpcStatus::new(
                 Code::ResourceExhausted,
-                format!("headers have {MAX_METADATA} bytes at most"),
+                format!("headers have {MAX_METADATA_BYTES} bytes at most"),
             ));
         }
 

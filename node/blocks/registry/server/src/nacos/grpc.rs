@@ -9,7 +9,7 @@ use callboard_http::body::Body;
 use callboard_http::error::text;
 use callboard_http::grpc::frame::{self, GrpcMessages};
 use callboard_http::grpc::headers::is_grpc;
-use callboard_http::grpc::status::GRPC;
+use callboard_http::grpc::status::GRPC_CONTENT_TYPE;
 use callboard_http::grpc::{Code, GrpcStatus};
 use callboard_registry_core::nacos::{NacosLogin, NacosMessage, NacosRequest};
 use futures_util::{StreamExt, stream};
@@ -27,7 +27,7 @@ use crate::runner::COMPUTE_USER;
 /// The largest request in bytes.
 const MAX_REQUEST: u64 = 2 << 20;
 /// The largest message of a client on its stream.
-const MAX_STREAMED: u64 = 32 << 10;
+const MAX_STREAM_MESSAGE: u64 = 32 << 10;
 /// How long a client may take for the first message of its stream.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -54,7 +54,9 @@ impl NacosConnection {
         };
         result.map_or_else(GrpcStatus::into_response, |body| {
             let mut response = Response::new(body);
-            response.headers_mut().insert(CONTENT_TYPE, GRPC);
+            response
+                .headers_mut()
+                .insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
             response
         })
     }
@@ -86,8 +88,8 @@ impl NacosConnection {
     /// pushes.
     async fn open_stream(&self, client: String, body: Body) -> Result<Body, GrpcStatus> {
         let parts = &self.sessions.parts;
-        let mut messages = GrpcMessages::new(body, MAX_STREAMED);
-        let setup = tokio::time::timeout(SETUP_TIMEOUT, self.read_first(&mut messages));
+        let mut messages = GrpcMessages::new(body, MAX_STREAM_MESSAGE);
+        let setup = tokio::time::timeout(SETUP_TIMEOUT, self.read_first_request(&mut messages));
         let Some(Ok(Some(NacosRequest::Setup { wants_ack }))) =
             parts.context.shutdown.run_until_cancelled(setup).await
         else {
@@ -163,7 +165,7 @@ impl NacosConnection {
         )))
     }
 
-    async fn read_first(&self, messages: &mut GrpcMessages) -> Option<NacosRequest> {
+    async fn read_first_request(&self, messages: &mut GrpcMessages) -> Option<NacosRequest> {
         let pool = self.sessions.parts.context.tasks.compute();
         let (message, _) = messages
             .next::<NacosEnvelope>(pool, COMPUTE_USER)

@@ -130,10 +130,11 @@ impl NacosSession {
         interests: &[NacosInterest],
         login: &NacosLogin,
     ) -> Result<(), NacosRefusal> {
-        let Some((read, name)) = interests.first().map(NacosInterest::read) else {
+        let Some((read_operation, name)) = interests.first().map(NacosInterest::read_operation)
+        else {
             return Ok(());
         };
-        let domain = self.admit(&read, name, login)?;
+        let domain = self.admit(&read_operation, name, login)?;
 
         let mut holdings = self.holdings.lock();
         holdings.login = login.clone();

@@ -87,8 +87,9 @@ impl SessionStream<'_> {
     async fn wait_until_revoked(&self) {
         let Self { session, .. } = self;
         let mut changes = session.parts.watchers.access_changes();
-        let had_owners = session.parts.names.is_enabled();
-        while changes.changed().await.is_ok() && session.parts.names.is_enabled() == had_owners {
+        let had_name_owners = session.parts.names.is_enabled();
+        while changes.changed().await.is_ok() && session.parts.names.is_enabled() == had_name_owners
+        {
             for name in session.services() {
                 if session
                     .admit(&NacosOperation::Register, &name, &session.login())
@@ -103,9 +104,9 @@ impl SessionStream<'_> {
 
     async fn push_changes(&self) -> SessionEnd {
         loop {
-            let marked = self.session.pending.take().await;
+            let changed = self.session.pending.take().await;
             tokio::time::sleep(PUSH_DELAY).await;
-            for (interest, hosts) in marked {
+            for (interest, hosts) in changed {
                 if let Err(end) = self.push(&interest, hosts).await {
                     return end;
                 }
@@ -114,7 +115,7 @@ impl SessionStream<'_> {
     }
 
     async fn push(&self, interest: &NacosInterest, hosts: SharedHosts) -> Result<(), SessionEnd> {
-        let (read, name) = interest.read();
+        let (read, name) = interest.read_operation();
         let login = self.session.login();
         self.session
             .admit(&read, name, &login)
@@ -129,7 +130,7 @@ impl SessionStream<'_> {
                 {
                     Ok(hosts) => NacosMessage::service_changed(
                         name,
-                        &read.fields(name, hosts.clone(), clock::wall()),
+                        &read.response_fields(name, hosts.clone(), clock::wall()),
                     ),
                     Err(refusal) if refusal.is_transient() => {
                         tokio::time::sleep(RETRY_DELAY).await;

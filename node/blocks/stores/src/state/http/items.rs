@@ -145,7 +145,7 @@ fn parse_metadata(fields: &JsonFields<'_>) -> Result<RequestMetadata, Error> {
     };
 
     let members: BTreeMap<String, &RawValue> = serde_json::from_str(text).map_err(|_| invalid())?;
-    let member = |(name, value): (String, &RawValue)| match value.get().as_bytes() {
+    let parse_member = |(name, value): (String, &RawValue)| match value.get().as_bytes() {
         [b'"', ..] => Ok((
             name,
             serde_json::from_str(value.get()).map_err(|_| invalid())?,
@@ -153,7 +153,7 @@ fn parse_metadata(fields: &JsonFields<'_>) -> Result<RequestMetadata, Error> {
         b"null" | [b'[' | b'{', ..] => Err(invalid()),
         _ => Ok((name, value.get().to_owned())),
     };
-    members.into_iter().map(member).collect()
+    members.into_iter().map(parse_member).collect()
 }
 
 #[cfg(test)]

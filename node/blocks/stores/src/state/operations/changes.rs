@@ -46,7 +46,7 @@ impl StateChanges {
         now: Timestamp,
     ) -> Result<(), InvalidChange> {
         self.conditions
-            .extend(condition(&change, store.is_redis())?);
+            .extend(precondition(&change, store.is_redis())?);
 
         self.ops.push(match change {
             StateChange::Set(StateItem {
@@ -84,7 +84,7 @@ impl StateChanges {
 /// Returns the precondition of a change. If it has an etag, that must be the current one. With
 /// first-write concurrency and no etag, the key must not exist. With last-write concurrency, Dapr's
 /// store for Redis ignores the etag of a value.
-fn condition(change: &StateChange, is_redis: bool) -> Result<Option<ActorOp>, InvalidChange> {
+fn precondition(change: &StateChange, is_redis: bool) -> Result<Option<ActorOp>, InvalidChange> {
     let item = change.item();
     let etag = item.etag.as_ref().map_or("", |etag| etag.value.as_str());
     let has_concurrency = |concurrency| match change {
@@ -151,28 +151,28 @@ mod tests {
         ] {
             let change = StateChange::Set(item(etag, concurrency));
             assert_eq!(
-                condition(&change, false).unwrap(),
+                precondition(&change, false).unwrap(),
                 expected,
                 "{etag:?} {concurrency:?}"
             );
             let of_redis = if concurrency == Last { None } else { expected };
             assert_eq!(
-                condition(&change, true).unwrap(),
+                precondition(&change, true).unwrap(),
                 of_redis,
                 "{etag:?} {concurrency:?}"
             );
         }
         assert_eq!(
-            condition(&StateChange::Delete(item(None, First)), true).unwrap(),
+            precondition(&StateChange::Delete(item(None, First)), true).unwrap(),
             None,
             "a delete ignores first-write concurrency"
         );
         assert_eq!(
-            condition(&StateChange::Delete(item(Some("7"), Any)), true).unwrap(),
+            precondition(&StateChange::Delete(item(Some("7"), Any)), true).unwrap(),
             expect(Some(7))
         );
         for wrong in ["x", "-1", "7.0", "*", "99999999999999999999"] {
-            let error = condition(&StateChange::Set(item(Some(wrong), Any)), true).unwrap_err();
+            let error = precondition(&StateChange::Set(item(Some(wrong), Any)), true).unwrap_err();
             assert_eq!(error.to_string(), format!("invalid etag value: {wrong}"));
         }
     }

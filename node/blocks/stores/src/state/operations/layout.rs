@@ -213,7 +213,7 @@ fn report_mismatch(
 /// it.
 async fn cached_layout(api: &StateApi, store: &StateComponent) -> Result<StoredLayout, Error> {
     let now = clock::monotonic();
-    let last = {
+    let stale = {
         let mut layouts = api.layouts.lock();
         match layouts
             .get_mut(&bucket_key_unchecked(&api.actors, store, ""))
@@ -230,7 +230,7 @@ async fn cached_layout(api: &StateApi, store: &StateComponent) -> Result<StoredL
         }
     };
 
-    let Some(last) = last else {
+    let Some(stale) = stale else {
         return read_layout(api, store).await;
     };
     Ok(
@@ -238,7 +238,7 @@ async fn cached_layout(api: &StateApi, store: &StateComponent) -> Result<StoredL
             .await
             .ok()
             .and_then(Result::ok)
-            .unwrap_or(last),
+            .unwrap_or(stale),
     )
 }
 

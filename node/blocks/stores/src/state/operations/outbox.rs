@@ -134,7 +134,7 @@ fn event_contents(
         .into_iter()
         .map(|item| (item.key.as_str(), item))
         .collect();
-    let projected: Vec<&str> = projections.keys().copied().collect();
+    let projected_keys: Vec<&str> = projections.keys().copied().collect();
 
     let mut contents = Vec::new();
     for item in stored.into_iter().rev() {
@@ -142,7 +142,7 @@ fn event_contents(
             Some(projection) => projection,
             // A later upsert has replaced this value, and the app does not want its values of this
             // key published.
-            None if projected.binary_search(&item.key.as_str()).is_ok() => continue,
+            None if projected_keys.binary_search(&item.key.as_str()).is_ok() => continue,
             None => item,
         };
         let mut metadata: EventMetadata = item.metadata.clone().into_iter().collect();

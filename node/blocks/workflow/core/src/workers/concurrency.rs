@@ -72,7 +72,7 @@ impl LimitTicket {
 /// The items of one node that run or wait under a limit.
 #[derive(Debug, Default)]
 pub struct ConcurrencyLedger {
-    latest: u64,
+    highest_number: u64,
     classes: BTreeMap<LimitClass, ClassTickets>,
 }
 
@@ -85,9 +85,9 @@ struct ClassTickets {
 impl ConcurrencyLedger {
     /// Adds a waiting item of this node.
     pub fn draw(&mut self, class: &LimitClass, node: NodeId) -> LimitTicket {
-        self.latest += 1;
+        self.highest_number += 1;
         let ticket = LimitTicket {
-            number: self.latest,
+            number: self.highest_number,
             node: node.0,
         };
         self.classes
@@ -101,7 +101,7 @@ impl ConcurrencyLedger {
     /// How many items of this node come before a ticket of any node.
     pub fn count_ahead(&mut self, class: &LimitClass, ticket: LimitTicket) -> usize {
         // The cap keeps a number from another node from overflowing the next ones.
-        self.latest = self.latest.max(ticket.number.min(u64::MAX / 2));
+        self.highest_number = self.highest_number.max(ticket.number.min(u64::MAX / 2));
         self.classes.get(class).map_or(0, |tickets| {
             tickets.running + tickets.waiting.range(..ticket).count()
         })

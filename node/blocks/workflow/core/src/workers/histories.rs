@@ -27,7 +27,7 @@ pub struct WarmHistories {
 #[derive(Debug, PartialEq)]
 struct SentHistory {
     worker: WorkerAddress,
-    events: usize,
+    event_count: usize,
     last_time: Option<Timestamp>,
 }
 
@@ -36,8 +36,10 @@ impl WarmHistories {
     pub fn cached_event_count(&self, worker: WorkerAddress, request: &WorkflowRequest) -> usize {
         let digest = digest(request);
         let sent = self.recent.get(&digest).or_else(|| self.older.get(&digest));
-        sent.filter(|sent| SentHistory::new(worker, request, sent.events).as_ref() == Some(*sent))
-            .map_or(0, |sent| sent.events)
+        sent.filter(|sent| {
+            SentHistory::new(worker, request, sent.event_count).as_ref() == Some(*sent)
+        })
+        .map_or(0, |sent| sent.event_count)
     }
 
     /// Records that the worker has responded to the request.
@@ -68,11 +70,11 @@ impl WarmHistories {
 }
 
 impl SentHistory {
-    fn new(worker: WorkerAddress, request: &WorkflowRequest, events: usize) -> Option<Self> {
+    fn new(worker: WorkerAddress, request: &WorkflowRequest, event_count: usize) -> Option<Self> {
         Some(Self {
             worker,
-            events,
-            last_time: request.past_events.get(..events)?.last()?.timestamp,
+            event_count,
+            last_time: request.past_events.get(..event_count)?.last()?.timestamp,
         })
     }
 }

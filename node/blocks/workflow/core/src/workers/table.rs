@@ -260,15 +260,15 @@ impl<T> WorkTable<T> {
 
         self.items.retain(|key, items| {
             debug_assert!(!items.is_empty(), "a key without items is removed");
-            let mut renewed = Instant::ZERO;
+            let mut renewed_deadline = Instant::ZERO;
             for item in items.iter_mut().filter(|item| item.open.is_some()) {
                 let Some(wait) = wait(item) else { continue };
                 item.deadline = now.saturating_add(wait);
-                renewed = item.deadline;
+                renewed_deadline = item.deadline;
                 abandoned.extend(item.open.take().map(|data| (item.stream, key.kind(), data)));
             }
             for item in items.iter_mut().filter(|item| item.open.is_none()) {
-                item.deadline = item.deadline.max(renewed);
+                item.deadline = item.deadline.max(renewed_deadline);
             }
 
             let has_capacity = !is_full && items.len() <= MAX_ITEMS_PER_KEY;

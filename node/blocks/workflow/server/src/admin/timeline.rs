@@ -135,7 +135,7 @@ pub fn phase(status: OrchestrationStatus) -> WorkflowPhase {
 
 /// Returns the lines for one page of the history, which is followed by the inbox.
 fn event_lines(
-    own_app: &str,
+    instance_app: &str,
     description: &InstanceDescription,
     page: Range<usize>,
 ) -> Vec<WorkflowEventLine> {
@@ -176,7 +176,7 @@ fn event_lines(
             .router
             .as_ref()
             .and_then(|router| router.target_app_id.as_deref())
-            .unwrap_or(own_app);
+            .unwrap_or(instance_app);
 
         WorkflowEventLine {
             turn,
@@ -186,10 +186,10 @@ fn event_lines(
             step: facts.step,
             ends: facts.ends,
             is_open: !has_ended
-                && !facts.may_lapse
+                && !facts.is_timeout
                 && facts.step.is_some_and(|step| !ended.contains(&step)),
             name: line_text(name),
-            app: line_text(app).filter(|app| app != own_app),
+            app: line_text(app).filter(|app| app != instance_app),
             instance: line_text(instance).map(|id| WorkflowAddress {
                 app: app.to_owned(),
                 id,
@@ -220,7 +220,7 @@ struct EventFacts<'a> {
     step: Option<i32>,
     ends: Option<i32>,
     /// Whether the step is a timeout. If the awaited event comes first, no event ends the step.
-    may_lapse: bool,
+    is_timeout: bool,
     name: &'a str,
     instance: &'a str,
     execution: &'a str,
@@ -238,7 +238,7 @@ impl<'a> EventFacts<'a> {
             data: data.as_deref(),
             ..Self::default()
         };
-        let change = |kind, title, data, status| Self {
+        let status_change = |kind, title, data, status| Self {
             status: Some(status),
             ..new(kind, title, data)
         };
@@ -260,32 +260,32 @@ impl<'a> EventFacts<'a> {
             },
             EventType::ExecutionCompleted(end) => Self {
                 error: end.failure_details.as_ref(),
-                ..change(
+                ..status_change(
                     "ExecutionCompleted",
                     "Ended",
                     &end.result,
                     phase(end.workflow_status()),
                 )
             },
-            EventType::ExecutionTerminated(end) => change(
+            EventType::ExecutionTerminated(end) => status_change(
                 "ExecutionTerminated",
                 "Terminated",
                 &end.input,
                 WorkflowPhase::Terminated,
             ),
-            EventType::ExecutionSuspended(details) => change(
+            EventType::ExecutionSuspended(details) => status_change(
                 "ExecutionSuspended",
                 "Suspended",
                 &details.input,
                 WorkflowPhase::Suspended,
             ),
-            EventType::ExecutionResumed(details) => change(
+            EventType::ExecutionResumed(details) => status_change(
                 "ExecutionResumed",
                 "Resumed",
                 &details.input,
                 WorkflowPhase::Running,
             ),
-            EventType::ExecutionStalled(details) => change(
+            EventType::ExecutionStalled(details) => status_change(
                 "ExecutionStalled",
                 "Stalled",
                 &details.description,
@@ -362,7 +362,7 @@ impl<'a> EventFacts<'a> {
             Some(name) => Self {
                 title: "Event awaited",
                 name,
-                may_lapse: true,
+                is_timeout: true,
                 ..base
             },
             None => Self {

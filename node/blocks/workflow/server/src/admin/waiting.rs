@@ -22,7 +22,7 @@ pub struct WaitSentence {
 /// `activity_limit(app, name)` returns the lowest concurrency limit that an app has for an
 /// activity.
 pub fn sentence(
-    own_app: &str,
+    instance_app: &str,
     waits: &[InstanceWait],
     no_worker_since: impl Fn(&str, Timestamp) -> Option<Timestamp>,
     activity_limit: impl Fn(&str, &str) -> Option<usize>,
@@ -30,7 +30,7 @@ pub fn sentence(
 ) -> Option<WaitSentence> {
     let first = waits.first()?;
     let without_worker = waits.iter().find_map(|wait| {
-        let app = worker_app(&wait.reason, own_app)?;
+        let app = worker_app(&wait.reason, instance_app)?;
         Some((wait, app, no_worker_since(app, wait.since)?))
     });
     let is_blocked = matches!(
@@ -77,9 +77,9 @@ pub fn sentence(
 }
 
 /// Returns the app whose worker ends the wait.
-fn worker_app<'a>(reason: &'a WaitReason, own_app: &'a str) -> Option<&'a str> {
+fn worker_app<'a>(reason: &'a WaitReason, instance_app: &'a str) -> Option<&'a str> {
     match reason {
-        WaitReason::Turn => Some(own_app),
+        WaitReason::Turn => Some(instance_app),
         WaitReason::Activity { app, .. }
         | WaitReason::Child { app, .. }
         | WaitReason::Delivery { app, .. } => Some(app),

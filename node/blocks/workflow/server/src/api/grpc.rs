@@ -1,6 +1,6 @@
 //! Workflows over gRPC.
 
-use callboard_handler::{Handling, UnaryCall, unary};
+use callboard_handler::{HandlerFuture, UnaryCall, unary};
 
 use super::context::WorkflowApi;
 use super::operations::runtime;
@@ -15,27 +15,27 @@ pub fn dispatch<'a>(
     api: &'a WorkflowApi,
     method: WorkflowRpc,
     call: UnaryCall<'a>,
-) -> Handling<'a> {
+) -> HandlerFuture<'a> {
     let UnaryCall { head, message, .. } = call;
-    let limit = api.node.config.http.max_body;
+    let max_body = api.node.config.http.max_body;
 
     match method {
         WorkflowRpc::StartWorkflow => Box::pin(async move {
-            unary::handle(limit, message, |request| {
+            unary::handle(max_body, message, |request| {
                 runtime::start(api, &head.headers, request)
             })
             .await
         }),
-        WorkflowRpc::GetWorkflow => Box::pin(unary::handle(limit, message, move |request| {
+        WorkflowRpc::GetWorkflow => Box::pin(unary::handle(max_body, message, move |request| {
             runtime::get(api, request)
         })),
         WorkflowRpc::RaiseEventWorkflow => {
-            Box::pin(unary::handle(limit, message, move |request| {
+            Box::pin(unary::handle(max_body, message, move |request| {
                 runtime::raise(api, request)
             }))
         }
         WorkflowRpc::ControlWorkflow(control) => {
-            Box::pin(unary::handle(limit, message, move |request| {
+            Box::pin(unary::handle(max_body, message, move |request| {
                 runtime::control(api, control, request)
             }))
         }

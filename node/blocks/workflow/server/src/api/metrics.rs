@@ -40,7 +40,7 @@ impl WorkflowOperationCounts {
     }
 
     /// Runs an operation and counts it.
-    pub async fn count<T, E>(
+    pub async fn measure<T, E>(
         &self,
         operation: &str,
         work: impl Future<Output = Result<T, E>>,

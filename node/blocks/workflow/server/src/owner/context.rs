@@ -31,7 +31,7 @@ pub(crate) enum MessageLane {
 
 impl MessageLane {
     pub fn for_change(change: &InstanceChange) -> Self {
-        match (change.ends_tree(), change.child_task()) {
+        match (change.terminates_tree(), change.child_task()) {
             (true, _) => Self::Termination,
             (false, Some(_)) => Self::ChildStart,
             (false, None) => Self::Other,

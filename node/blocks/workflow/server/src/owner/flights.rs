@@ -80,7 +80,7 @@ struct ExecutionFlights {
     /// Each of the `activities` with its memory.
     running: BTreeMap<i32, (AbortHandle, usize)>,
     /// Activities that a worker may have from an earlier attempt.
-    may_run: BTreeSet<i32>,
+    maybe_running: BTreeSet<i32>,
     /// Work that these workers cannot do. It is tried again when those of its app have changed.
     refused: BTreeMap<WorkerJob, Arc<WorkerDirectory>>,
 }
@@ -94,7 +94,7 @@ impl InstanceFlights {
     ) -> Self {
         let work = ExecutionFlights {
             execution_id: execution.map_or("", Execution::id).to_owned(),
-            may_run: execution
+            maybe_running: execution
                 .into_iter()
                 .flat_map(Execution::open_activities)
                 .map(|(id, _)| id)
@@ -118,7 +118,7 @@ impl InstanceFlights {
         !self.has_turn() && self.work.running.is_empty() && self.messages.is_empty()
     }
 
-    pub fn memory(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         self.work.running.values().map(|(_, bytes)| bytes).sum()
     }
 
@@ -146,7 +146,7 @@ impl InstanceFlights {
             .running
             .extract_if(.., |id, _| !execution.is_open(*id))
         {
-            self.work.may_run.remove(&id);
+            self.work.maybe_running.remove(&id);
             activity.abort();
         }
     }
@@ -163,18 +163,21 @@ impl InstanceFlights {
         };
 
         let name = execution.name().to_owned();
-        let fits = execution.version_check();
+        let fits_history = execution.version_check();
         let context = self.context.clone();
         let key = self.key.clone();
         let workers = workers.clone();
         self.work.turn = Some(Box::pin(async move {
-            let response = context.workers.run_turn(&key, &name, &request, fits).await;
+            let response = context
+                .workers
+                .run_turn(&key, &name, &request, fits_history)
+                .await;
             FlightEnd::Turn(response.map(Box::new), workers)
         }));
     }
 
     pub fn send_activities(&mut self, execution: &Execution, workers: &Arc<WorkerDirectory>) {
-        let mut memory = self.memory();
+        let mut memory = self.memory_bytes();
         for (id, app) in execution.open_activities() {
             if memory > MAX_ACTIVITY_BYTES {
                 return;
@@ -189,10 +192,10 @@ impl InstanceFlights {
             };
 
             let bytes = ACTIVITY_BYTES + request.encoded_len();
-            let start = if self.work.may_run.insert(id) {
+            let start = if self.work.maybe_running.insert(id) {
                 ActivityStart::Fresh
             } else {
-                ActivityStart::MayRun
+                ActivityStart::MaybeRunning
             };
 
             let context = self.context.clone();

@@ -51,10 +51,10 @@ impl InstanceMemory {
     /// its limit.
     pub fn full_apps(&self) -> Vec<WorkflowApp> {
         let used = self.0.lock();
-        let nearly_all = BUDGET_BYTES.saturating_sub(used.total) / 4 * 3;
+        let near_limit = BUDGET_BYTES.saturating_sub(used.total) / 4 * 3;
         used.by_app
             .iter()
-            .filter(|(_, bytes)| **bytes >= nearly_all)
+            .filter(|(_, bytes)| **bytes >= near_limit)
             .map(|(app, _)| app.clone())
             .collect()
     }

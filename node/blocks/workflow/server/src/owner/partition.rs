@@ -87,14 +87,14 @@ impl OwnerService for WorkflowContext {
 
 impl EpochService for PartitionWorkflows {
     fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
-        let ends = self.ended.clone().drop_guard();
+        let end_guard = self.ended.clone().drop_guard();
         let workers = self
             .context
             .upgrade()
             .map(|context| context.workers.directory());
 
         Box::pin(async move {
-            let _ends = ends;
+            let _end_guard = end_guard;
             let Some(mut workers) = workers else { return };
             loop {
                 let directory = workers.borrow_and_update().clone();
@@ -183,7 +183,7 @@ impl PartitionWorkflows {
         if let Some(
             InstanceOperation::Start(_) | InstanceOperation::Rerun(_) | InstanceOperation::Raise(_),
         ) = change.operation
-            && !change.ends_tree()
+            && !change.terminates_tree()
         {
             self.shared.store.epoch.check_disk_space()?;
         }
@@ -197,7 +197,7 @@ impl PartitionWorkflows {
         }
 
         let (sender, reply) = oneshot::channel();
-        if !self.post(key, InstanceMail::Change(change, sender)) {
+        if !self.try_post(key, InstanceMail::Change(change, sender)) {
             return Ok(busy());
         }
         reply.await.map_err(|_| unknown_outcome())?
@@ -282,7 +282,7 @@ impl PartitionWorkflows {
 
     async fn fire_alarm(self: Arc<Self>, key: InstanceKey, due: Timestamp) -> FiringOutcome {
         let (sender, reply) = oneshot::channel();
-        if !self.post(key, InstanceMail::Alarm(due, sender)) {
+        if !self.try_post(key, InstanceMail::Alarm(due, sender)) {
             return FiringOutcome::Again;
         }
 
@@ -311,12 +311,12 @@ impl PartitionWorkflows {
         };
 
         let app = key.workflow_app();
-        let workers = context
+        let workers_version = context
             .workers
             .directory()
             .borrow()
             .version(&app.namespace, &app.app);
-        if app == worker_app && self.stalls.lock().has_tried(&key, workers) {
+        if app == worker_app && self.stalls.lock().has_tried(&key, workers_version) {
             return FiringOutcome::Held;
         }
 
@@ -331,17 +331,17 @@ impl PartitionWorkflows {
         }
 
         // An app without memory must not park the wake-ups of another one.
-        let parks = !has_memory && app == worker_app;
+        let should_park = !has_memory && app == worker_app;
         let (sender, outcome) = oneshot::channel();
         if has_memory
-            && self.post(key, InstanceMail::WakeUp(worker_app.app, sender))
+            && self.try_post(key, InstanceMail::WakeUp(worker_app.app, sender))
             && let Ok(outcome) = outcome.await
         {
             return outcome;
         }
 
         self.shared.postpone(app);
-        if parks {
+        if should_park {
             FiringOutcome::NoHost
         } else {
             FiringOutcome::Held
@@ -353,7 +353,7 @@ impl PartitionWorkflows {
         let has_memory = |app: &WorkflowApp| {
             self.context
                 .upgrade()
-                .is_some_and(|node| node.memory.allows(app, MemoryPurpose::BeginWork))
+                .is_some_and(|context| context.memory.allows(app, MemoryPurpose::BeginWork))
         };
 
         let mut postponed = self.shared.postponed.subscribe();
@@ -371,7 +371,7 @@ impl PartitionWorkflows {
 
     /// Gives mail to the task of an instance, and starts that if needed. Returns whether there is
     /// capacity for both.
-    fn post(self: &Arc<Self>, key: InstanceKey, mail: InstanceMail) -> bool {
+    fn try_post(self: &Arc<Self>, key: InstanceKey, mail: InstanceMail) -> bool {
         match self.residents.lock().entry(key) {
             Entry::Occupied(resident) if !resident.get().mailbox.is_closed() => {
                 resident.get().mailbox.try_send(mail).is_ok()

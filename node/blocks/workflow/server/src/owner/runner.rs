@@ -151,7 +151,7 @@ impl<'a> InstanceRunner<'a> {
         match mail {
             InstanceMail::Change(change, sender) => {
                 self.refresh_retention();
-                let ends_tree = change.ends_tree();
+                let terminates_tree = change.terminates_tree();
                 let reply = match self.instance.change(*change, clock::wall()) {
                     Ok(response) => InstanceReply {
                         check_children: response == ChangeResponse::CheckChildren,
@@ -160,7 +160,7 @@ impl<'a> InstanceRunner<'a> {
                     Err(refusal) => refusal.into(),
                 };
 
-                if ends_tree && self.instance.uncommitted() == Uncommitted::Step {
+                if terminates_tree && self.instance.uncommitted() == Uncommitted::Step {
                     self.flights.restart_messages(&mut self.instance);
                 }
                 self.replies.push((sender, reply));
@@ -226,7 +226,7 @@ impl<'a> InstanceRunner<'a> {
     fn act(&mut self) -> Result<(), Error> {
         self.shared.store.epoch.check()?;
         self.flights.drop_stale_work(self.instance.execution());
-        self.check_memory();
+        self.update_admission();
 
         let workers = self.workers.borrow().clone();
         if self.is_admitted {
@@ -239,7 +239,7 @@ impl<'a> InstanceRunner<'a> {
 
         if let Some(execution) = self.instance.execution().filter(|_| self.is_admitted) {
             self.flights.send_activities(execution, &workers);
-            self.check_memory();
+            self.update_admission();
         }
         self.flights.send_messages(&mut self.instance);
 
@@ -250,13 +250,13 @@ impl<'a> InstanceRunner<'a> {
     }
 
     /// Updates the instance's memory charge, and postpones its work if its app is over its limit.
-    fn check_memory(&mut self) {
+    fn update_admission(&mut self) {
         let may_begin = self.is_admitted
             || self
                 .context
                 .memory
                 .allows(&self.key.workflow_app(), MemoryPurpose::BeginWork);
-        let bytes = self.instance.memory() + self.flights.memory();
+        let bytes = self.instance.memory_bytes() + self.flights.memory_bytes();
         self.is_admitted = self.charge.resize(bytes) && may_begin;
 
         if !self.is_admitted {

@@ -64,7 +64,7 @@ impl InstanceStore {
     /// problem.
     pub async fn load(&self, key: &InstanceKey) -> Result<InstanceLoad, Error> {
         let actor = key.actor();
-        self.epoch.check_not_held(&actor)?;
+        self.epoch.check_not_restoring(&actor)?;
 
         let cached = self.epoch.reader().try_actor_state(
             &actor,
@@ -93,7 +93,7 @@ impl InstanceStore {
     /// Reads what clients see. That usually takes three rows at most.
     pub async fn state(&self, key: &InstanceKey) -> Result<Option<WorkflowState>, InstanceFailure> {
         let actor = key.actor();
-        self.epoch.check_not_held(&actor)?;
+        self.epoch.check_not_restoring(&actor)?;
 
         if let Some(row) = self.row(&actor, META_KEY.to_owned()).await?
             && let Ok(meta) = InstanceMeta::decode(row.value)

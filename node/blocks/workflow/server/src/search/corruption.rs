@@ -45,7 +45,7 @@ pub(super) fn find_marked(
         };
         let mark = match known.get(&key) {
             Some(Some(mark)) => Some(*mark),
-            Some(None) | None => check(scan, &key)?.0,
+            Some(None) | None => check_instance(scan, &key)?.0,
         };
         marked.insert(key, mark);
     }
@@ -73,7 +73,7 @@ pub(super) fn check_range(
         };
         unchecked.start = actor.successor();
 
-        let (mark, read_bytes) = check(scan, &key)?;
+        let (mark, read_bytes) = check_instance(scan, &key)?;
         has_corruption |= mark.is_some();
         bytes += read_bytes;
         if bytes >= STEP_BYTES {
@@ -89,7 +89,7 @@ pub(super) fn check_range(
 
 /// Loads an instance, and adds or deletes its mark. Returns the mark if it is corrupt, and the
 /// bytes that were read.
-fn check(
+fn check_instance(
     scan: &mut InstanceScan<'_>,
     key: &InstanceKey,
 ) -> Result<(Option<CorruptionMark>, usize), Error> {
@@ -108,7 +108,7 @@ fn check(
         .then(|| stored.unwrap_or_else(|| CorruptionMark::new(clock::wall())));
     if expected != stored {
         let change = expected.map_or_else(|| CorruptionMark::delete(key), |mark| mark.put(key));
-        scan.repair(key, load.revision, change);
+        scan.queue_repair(key, load.revision, change);
     }
     Ok((expected, load.bytes))
 }

@@ -95,7 +95,7 @@ impl WorkflowProblems {
             {
                 tracing::warn!(%error, left_out, "the problems of workflows cannot be read");
             }
-            let Ok((now_marked, stalled, awaited)) = result else {
+            let Ok((now_marked, stalled, apps_with_work)) = result else {
                 continue;
             };
             marked = now_marked;
@@ -110,17 +110,17 @@ impl WorkflowProblems {
                     .map(|(app, since)| stall_problem(app).since(*since)),
             );
             problems.extend(
-                awaited
+                apps_with_work
                     .iter()
                     .filter_map(|(app, since)| self.missing_worker_problem(app, *since)),
             );
-            if !awaited.is_empty() {
+            if !apps_with_work.is_empty() {
                 problems.extend(self.memory.full_apps().iter().map(memory_problem));
             }
 
             self.report(epoch, problems);
 
-            if marked.is_empty() && stalled.is_empty() && awaited.is_empty() {
+            if marked.is_empty() && stalled.is_empty() && apps_with_work.is_empty() {
                 new_work.notified().await;
             }
         }

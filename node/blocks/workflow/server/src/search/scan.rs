@@ -74,7 +74,7 @@ impl PartitionScanner {
     }
 
     /// Runs `read` and commits the repairs. Unlike [`Self::scan`], it fails if a repair fails.
-    pub async fn repair<R: Send + 'static>(
+    pub async fn scan_and_require_repairs<R: Send + 'static>(
         &self,
         read: impl FnOnce(&mut InstanceScan<'_>) -> Result<R, Error> + Send + 'static,
     ) -> Result<R, OwnerError> {
@@ -88,7 +88,7 @@ impl PartitionScanner {
         read: impl FnOnce(&mut InstanceScan<'_>) -> Result<R, Error> + Send + 'static,
     ) -> Result<(R, Vec<CompanionRepair>), OwnerError> {
         // Only a restore of all data holds this key.
-        self.epoch.check_not_held(&group_range("").start)?;
+        self.epoch.check_not_restoring(&group_range("").start)?;
 
         let suspects = self.suspects.clone();
         let read = move |reader: &PartitionReader| {
@@ -200,7 +200,7 @@ impl InstanceScan<'_> {
 
                 let status = meta.map(|meta| meta.status());
                 if status.is_none_or(is_terminal) && self.has_no_work(&key, &app.app)? {
-                    self.repair(&key, revision, key.delete_wake_up(&app.app));
+                    self.queue_repair(&key, revision, key.delete_wake_up(&app.app));
                 } else if status.is_some_and(|status| status != OrchestrationStatus::Terminated) {
                     since = since.min(wake_up.due);
                 }
@@ -379,7 +379,7 @@ impl InstanceScan<'_> {
             let delete = ActorOp::Delete {
                 key: ENTRY_KEY.to_owned(),
             };
-            self.repair(key, revision, (entry.clone(), delete));
+            self.queue_repair(key, revision, (entry.clone(), delete));
         }
 
         let Some((meta, current_entry)) = meta.zip(current_entry) else {
@@ -436,7 +436,7 @@ impl InstanceScan<'_> {
 
     /// Queues a change to a companion. It is committed after the scan, unless the revision of the
     /// instance's `meta` row has changed by then.
-    pub fn repair(
+    pub fn queue_repair(
         &mut self,
         key: &InstanceKey,
         revision: Option<u64>,

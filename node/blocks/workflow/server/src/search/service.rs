@@ -101,7 +101,7 @@ impl PartitionSearch {
             let step = range.clone();
             let result = self
                 .scanner
-                .repair(|scan| corruption::check_range(scan, step))
+                .scan_and_require_repairs(|scan| corruption::check_range(scan, step))
                 .await;
             let CheckedRange {
                 unchecked,

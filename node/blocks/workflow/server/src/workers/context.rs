@@ -32,12 +32,12 @@ pub struct WorkersContext {
 
 impl WorkersContext {
     /// Returns the maximum size of a work item: 95 % of `--max-body-size`, as in Dapr.
-    pub(super) fn max_bytes(&self) -> usize {
+    pub(super) fn max_item_bytes(&self) -> usize {
         usize::try_from(self.config.http.max_body.saturating_mul(95) / 100).unwrap_or(usize::MAX)
     }
 
     /// Records a failure of a local worker as a problem.
-    pub(super) fn report(&self, description: &str, advice: &str) {
+    pub(super) fn report_worker_failure(&self, description: &str, advice: &str) {
         let app = &self.config.app_id;
         let problem = Problem::new(
             WORKER_FAILING,

@@ -50,7 +50,7 @@ pub enum ActivityStart {
     /// The activity has just been scheduled.
     Fresh,
     /// A worker may have it already.
-    MayRun,
+    MaybeRunning,
 }
 
 /// Why an item must wait until a worker connects.
@@ -125,7 +125,7 @@ impl WorkDispatcher {
             bytes: request.encoded_len(),
         };
         let pool = self.intake.context.tasks.compute();
-        let user = format!("workflows/{}/{}", key.namespace, key.app);
+        let pool_user = format!("workflows/{}/{}", key.namespace, key.app);
         let mut unfit = Vec::new();
         let mut losses = 0;
 
@@ -150,7 +150,7 @@ impl WorkDispatcher {
             let ((worker, offer), reply) = self.try_assign(&item, &workers, losses, delta).await;
             let code = reply.code();
             // The lane also bounds the responses that wait for a thread.
-            let decoded = frame::decode_in(pool, &user, reply.response).await;
+            let decoded = frame::decode_in_pool(pool, &pool_user, reply.response).await;
             drop(lane);
 
             match (code, decoded) {
@@ -195,14 +195,14 @@ impl WorkDispatcher {
             bytes: request.encoded_len(),
         };
         let query = FindActivity(WorkId::for_activity(&key.app, request));
-        if start == ActivityStart::MayRun {
+        if start == ActivityStart::MaybeRunning {
             item.eligible_workers(&self.directory.borrow())?;
             let nodes = self.app_nodes(&item).await;
             self.wait_until_absent(&item, &query, nodes).await;
         }
 
         // Spread the tasks of one instance over the workers, round robin.
-        let mut first =
+        let mut first_worker =
             usize::from((xxh3_64(key.id.as_bytes()) as u16).wrapping_add(request.task_id as u16));
         let mut losses = 0;
         loop {
@@ -211,12 +211,12 @@ impl WorkDispatcher {
             let workers = item.eligible_workers(&directory)?;
             let full_request = |_| Request::ActivityRequest(request.clone());
             let ((worker, _), response) =
-                Box::pin(self.try_assign(&item, &workers, first, full_request)).await;
+                Box::pin(self.try_assign(&item, &workers, first_worker, full_request)).await;
             drop(lane);
 
             match response.code() {
                 Code::Busy => {
-                    first += MAX_PROBES;
+                    first_worker += MAX_PROBES;
                     continue;
                 }
                 Code::Denied => return Ok(access_denied()),
@@ -239,7 +239,7 @@ impl WorkDispatcher {
         first: usize,
         request_for: impl Fn(WorkerAddress) -> Request,
     ) -> (WorkerChoice<'a>, WorkOutcome) {
-        let round = sleep(MIN_ROUND_TIME);
+        let min_round = sleep(MIN_ROUND_TIME);
         let nth = |offset: usize| workers[(first + offset) % workers.len()];
         let probes = if workers.len() == 1 {
             0
@@ -272,7 +272,7 @@ impl WorkDispatcher {
             }
         }
 
-        round.await;
+        min_round.await;
         (nth(0), outcome(Code::Busy))
     }
 

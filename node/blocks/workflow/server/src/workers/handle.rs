@@ -293,7 +293,7 @@ impl Workers {
         client: Option<SocketAddr>,
     ) -> Option<ActivityResponse> {
         let description = format!("has sent an answer of {bytes} bytes, which is over the limit");
-        self.intake.context.report(
+        self.intake.context.report_worker_failure(
             &description,
             "raise --max-body-size, or pass references instead of large values",
         );

@@ -72,7 +72,7 @@ impl WorkIntake {
                 .await
                 .map(outcome),
             Ok(Some(Request::HealthPing(_)) | None) | Err(_) => {
-                self.context.report(
+                self.context.report_worker_failure(
                     &format!("cannot get an unreadable item of `{}`", work.name),
                     "terminate its instance",
                 );

@@ -93,7 +93,7 @@ impl WorkerMetrics {
             metrics.register(Ok(histogram.clone()));
         }
 
-        for (latency, count, help) in [
+        for (latency, count_name, help) in [
             (
                 &self.executions,
                 "dapr_runtime_workflow_activity_execution_count",
@@ -105,7 +105,7 @@ impl WorkerMetrics {
                 "Results sent to their instances.",
             ),
         ] {
-            register_counts(metrics, latency, &[(count, help)]);
+            register_counts(metrics, latency, &[(count_name, help)]);
         }
     }
 

@@ -31,7 +31,7 @@ pub fn local_offer(intake: &WorkIntake) -> Option<WorkerOffer> {
     (stream_offer != WorkerOffer::default()).then(|| WorkerOffer {
         namespace: context.config.namespace.clone(),
         app: context.config.app_id.clone(),
-        max_bytes: context.max_bytes(),
+        max_bytes: context.max_item_bytes(),
         settings: context.resources.current().configuration.workflow.clone(),
         ..stream_offer
     })

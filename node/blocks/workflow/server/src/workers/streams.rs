@@ -211,7 +211,7 @@ impl WorkerStreams {
         if let Some(task) = key.task.filter(|_| key.instance.is_empty()) {
             match state.table.only_instance(task, client) {
                 Some(instance) => key.instance = instance,
-                None => self.context.report(
+                None => self.context.report_worker_failure(
                     "has answered for an activity without naming its instance, which still waits",
                     "update the SDK and restart the app",
                 ),
@@ -290,7 +290,7 @@ impl WorkerStreams {
             let advice = "see the log of the app, and move code that waits from the workflow \
                           into an activity";
             self.context
-                .report("has not answered a turn within a minute", advice);
+                .report_worker_failure("has not answered a turn within a minute", advice);
         }
 
         let mut slow = Vec::new();
@@ -309,7 +309,7 @@ impl WorkerStreams {
         }
 
         for stream in slow {
-            self.context.report(
+            self.context.report_worker_failure(
                 "has stopped reading, so its stream was ended",
                 "see whether the app hangs",
             );
@@ -336,7 +336,7 @@ impl WorkerStreams {
             .any(|work| work.bytes > DEFAULT_CLIENT_MESSAGE_LIMIT)
         {
             let advice = "let the gRPC client of the SDK receive messages of --max-body-size";
-            self.context.report(
+            self.context.report_worker_failure(
                 "has left without answering an item of more than 4 MiB",
                 advice,
             );

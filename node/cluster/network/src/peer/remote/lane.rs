@@ -57,7 +57,7 @@ impl LaneSlot {
     }
 
     /// Decides whether the keeper continues. If not, the next call starts a new one.
-    pub(super) fn is_still_wanted(&self, redial_for: Duration) -> bool {
+    pub(super) fn keep_or_release_keeper(&self, redial_for: Duration) -> bool {
         let mut demand = self.demand.lock();
         demand.has_keeper =
             demand.waiting > 0 || demand.wanted_at.saturating_add(redial_for) > clock::monotonic();

@@ -49,7 +49,7 @@ impl FrameReader {
         // If this task panics or is aborted, the session must end too. Otherwise handlers would
         // keep working for it.
         let mut guard = SessionReaderGuard(Some(&session));
-        let mut gathering = session.gathering();
+        let mut assembler = session.new_assembler();
         let peer = session.peer().clone();
         let lane = self.lane.name();
         let mut dismissed = std::pin::pin!(self.wait_until_dismissed());
@@ -68,7 +68,7 @@ impl FrameReader {
                     if let Some(carrier) = &self.carrier {
                         carrier.on_frames(&frames);
                     }
-                    if let Err(violation) = session.on_frames(&mut gathering, frames) {
+                    if let Err(violation) = session.on_frames(&mut assembler, frames) {
                         increment(&counters.violations);
                         tracing::warn!(
                             %peer,
@@ -106,7 +106,7 @@ impl FrameReader {
         let cut = self.acceptor.cut.child_token();
         let closing = self.acceptor.closing.child_token();
         let mut identity = self.identity.clone();
-        let other_cluster = async {
+        let became_incompatible = async {
             loop {
                 if identity.changed().await.is_err() {
                     std::future::pending::<()>().await;
@@ -135,7 +135,7 @@ impl FrameReader {
                 self.session.dismiss(&refusal);
                 cut.cancelled().await;
             }
-            refusal = other_cluster => {
+            refusal = became_incompatible => {
                 self.acceptor.record_refusal(self.session.peer().node, &refusal);
                 self.session.dismiss(&refusal);
                 // The timeout is the normal case. Then the connection is cut.

@@ -96,8 +96,8 @@ fn members(voters: &[u64], learners: &[u64]) -> Vec<ReplicaReport> {
         move |node: &u64| ReplicaReport {
             replica: ReplicaId(node * 10),
             node: NodeId(*node),
-            votes,
-            incoming: false,
+            is_voter: votes,
+            is_incoming_voter: false,
             last_contact: None,
             matched: 0,
             transfer: None,
@@ -133,7 +133,7 @@ fn replica(node: u64, role: ReplicaRole, members: Vec<ReplicaReport>) -> GroupRe
         quorum_ack: leads.then_some(Duration::from_millis(3)),
         members,
         is_joint: false,
-        expected: leads.then_some(90),
+        expected_index: leads.then_some(90),
         restricted: false,
         modulus: None,
     }
@@ -684,7 +684,7 @@ fn a_copy_counts_only_by_what_it_has_done_lately() {
             "copies on n3 have not caught up",
         ),
         (
-            |s| copy(s, 3).members[1].votes = false,
+            |s| copy(s, 3).members[1].is_voter = false,
             0,
             &[3],
             "copies on n3 have not caught up",
@@ -1010,7 +1010,7 @@ fn one_of_two_nodes_may_be_stopped_when_the_copy_without_a_vote_is_current() {
         .flat_map(|report| &mut report.groups)
     {
         group.members.truncate(2);
-        group.members[1].votes = false;
+        group.members[1].is_voter = false;
     }
     assert_eq!(
         (survey.summary().may_fail, survey.summary().may_stop),
@@ -1032,8 +1032,8 @@ fn while_voters_change_both_sets_need_their_majority() {
         let member = |node: u64| ReplicaReport {
             replica: ReplicaId(node * 10),
             node: NodeId(node),
-            votes: sets[0].contains(&node),
-            incoming: sets.get(1).is_some_and(|set| set.contains(&node)),
+            is_voter: sets[0].contains(&node),
+            is_incoming_voter: sets.get(1).is_some_and(|set| set.contains(&node)),
             last_contact: (node <= 3).then_some(Duration::ZERO),
             matched: 100,
             transfer: None,

@@ -231,7 +231,9 @@ pub async fn ready(node: &NodeContext, _: CheckReady) -> Result<(), ApiError> {
             .current_sync()
     };
 
-    match futures_util::future::join(unready, node.blocks.actors.prove(READY_TIMEOUT)).await {
+    match futures_util::future::join(unready, node.blocks.actors.prove_ownership(READY_TIMEOUT))
+        .await
+    {
         (Some(message), _) => Err(try_later(message)),
         (None, Ok(_)) => Ok(()),
         (None, Err(error)) if current_sync() >= SLOW_SYNC => Err(try_later(format!(

@@ -56,7 +56,7 @@ pub async fn begin(
         tracing::info!(run = mark.run, "the restore of {} begins", request.plan);
         node.blocks
             .actors
-            .set_hold(RestoreHold {
+            .set_restore_hold(RestoreHold {
                 run: mark.run,
                 scope: request.plan.scope(),
             })
@@ -155,7 +155,7 @@ async fn end(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiE
     }
     node.blocks
         .actors
-        .set_hold(RestoreHold {
+        .set_restore_hold(RestoreHold {
             run: mark.run,
             scope,
         })

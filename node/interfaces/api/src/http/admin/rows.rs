@@ -54,16 +54,16 @@ pub async fn state(
         .key
         .as_deref()
         .ok_or_else(|| ApiError::bad_request("key or prefix is missing"))?;
-    let (app, kind, id, key) = match (request.actor_type.as_deref(), request.id.as_deref()) {
-        (Some(kind), Some(id)) => (None, kind, id, key),
+    let (app, actor_type, id, key) = match (request.actor_type.as_deref(), request.id.as_deref()) {
+        (Some(actor_type), Some(id)) => (None, actor_type, id, key),
         (None, None) => {
             let parts: Vec<&str> = key.split("||").collect();
-            let &[app, kind, id, key] = parts.as_slice() else {
+            let &[app, actor_type, id, key] = parts.as_slice() else {
                 let message =
                     "key is app||type||id||key; parts that contain || go into type=, id= and key=";
                 return Err(ApiError::bad_request(message));
             };
-            (Some(app), kind, id, key)
+            (Some(app), actor_type, id, key)
         }
         (Some(_), None) | (None, Some(_)) => {
             return Err(ApiError::bad_request("type and id go together"));
@@ -71,15 +71,16 @@ pub async fn state(
     };
 
     let meta = node.blocks.actors.meta().borrow().clone();
-    let only = request.namespace.as_deref();
+    let requested_namespace = request.namespace.as_deref();
     let local_namespace = node.blocks.actors.namespace();
-    if only.is_some_and(callboard_types::is_topic_namespace) {
+    if requested_namespace.is_some_and(callboard_types::is_topic_namespace) {
         return Err(ApiError::bad_request("namespace must not have a NUL"));
     }
 
-    let mut namespaces = vec![only.unwrap_or(local_namespace)];
+    let mut namespaces = vec![requested_namespace.unwrap_or(local_namespace)];
     for (namespace, registered) in meta.types.keys() {
-        if only.is_none() && registered == kind && namespace != local_namespace {
+        if requested_namespace.is_none() && registered == actor_type && namespace != local_namespace
+        {
             namespaces.push(namespace.as_str());
         }
     }
@@ -92,10 +93,10 @@ pub async fn state(
             namespace,
             local_app: &node.config.app_id,
         };
-        if app.is_some_and(|app| apps.get(kind) != app) {
+        if app.is_some_and(|app| apps.get(actor_type) != app) {
             continue;
         }
-        let actor = ActorKey::new(namespace, kind, id);
+        let actor = ActorKey::new(namespace, actor_type, id);
         let Some(value) = node
             .blocks
             .actors

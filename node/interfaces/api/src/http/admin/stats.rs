@@ -88,8 +88,8 @@ fn serving_app(node: &NodeContext, name: &SeriesName<String>) -> (String, String
         }
         CalleeKind::Handler(_) => (namespace, callee),
         CalleeKind::App => match name.callee.split_once('.') {
-            Some((app, other)) if view.instances(other, app).is_some() => {
-                (other.to_owned(), app.to_owned())
+            Some((app, other_namespace)) if view.instances(other_namespace, app).is_some() => {
+                (other_namespace.to_owned(), app.to_owned())
             }
             Some(_) | None => (namespace, callee),
         },
@@ -198,10 +198,10 @@ impl StatsSums {
     }
 
     fn into_stats(self, now: Timestamp, name: impl Fn(NodeId) -> String) -> ClusterStats {
-        let slot = SLOT_SECONDS as i64;
+        let slot_seconds = SLOT_SECONDS as i64;
         let point = |(age, sum): (usize, &CallSum)| StatsPoint {
             at: rfc3339(Timestamp::from_secs(
-                (now.as_secs() / slot - age as i64) * slot,
+                (now.as_secs() / slot_seconds - age as i64) * slot_seconds,
             )),
             figures: sum.totals(),
         };

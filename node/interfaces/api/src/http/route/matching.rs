@@ -65,7 +65,7 @@ fn match_path(method: &Method, path: &str) -> Result<Option<ApiRoute>, RouteErro
     }
 
     let route = match version {
-        ApiVersion::Stable => match_own(method, rest)?,
+        ApiVersion::Stable => match_node_route(method, rest)?,
         ApiVersion::Alpha1 | ApiVersion::Alpha2 | ApiVersion::Beta1 => None,
     };
     let unsupported =
@@ -87,7 +87,7 @@ fn is_registry_path(path: &str) -> bool {
 }
 
 /// Matches the node's own routes below `/v1.0`.
-fn match_own(method: &Method, rest: &str) -> Result<Option<ApiRoute>, RouteError> {
+fn match_node_route(method: &Method, rest: &str) -> Result<Option<ApiRoute>, RouteError> {
     if let Some(key) = rest.strip_prefix("metadata/") {
         if method == Method::PUT && !key.is_empty() && !key.contains('/') {
             return Ok(Some(ApiRoute::MetadataKey {

@@ -80,7 +80,7 @@ pub struct DaprKeys {
     /// The current set of reminder lists of each actor type.
     current_sets: HashMap<String, String>,
     /// The first app that has state of an actor type.
-    apps: HashMap<String, String>,
+    app_by_actor_type: HashMap<String, String>,
     /// The layout that the import uses for each store and prefix whose values have no partition
     /// key, keyed by its bucket.
     layouts: BTreeMap<ActorKey, PartitionBy>,
@@ -105,7 +105,7 @@ impl DaprKeys {
             options,
             progress: HashMap::new(),
             current_sets: HashMap::new(),
-            apps: HashMap::new(),
+            app_by_actor_type: HashMap::new(),
             layouts: BTreeMap::new(),
             self_placed: HashSet::new(),
             ended_workflows: HashSet::new(),
@@ -167,13 +167,13 @@ impl DaprKeys {
         };
         let placement = dapr_row.as_ref().map_or(RowPlacement::Fixed, placement);
 
-        let with_key = |skipped: SkippedRow| match (skipped, dapr_row.as_ref().map(|row| &row.key))
-        {
-            (SkippedRow::Invalid(error), Some(key)) => {
-                SkippedRow::Invalid(error.context(format!("{key:.200}")))
-            }
-            (skipped, _) => skipped,
-        };
+        let add_key_to_error =
+            |skipped: SkippedRow| match (skipped, dapr_row.as_ref().map(|row| &row.key)) {
+                (SkippedRow::Invalid(error), Some(key)) => {
+                    SkippedRow::Invalid(error.context(format!("{key:.200}")))
+                }
+                (skipped, _) => skipped,
+            };
         let mut prepare_record = |record: BackupRecord| {
             if self.options.without_reminders && matches!(record, BackupRecord::Reminder { .. }) {
                 return Err(SkippedRow::Ignored("reminders and jobs"));
@@ -191,7 +191,7 @@ impl DaprKeys {
         };
 
         rows.into_iter()
-            .map(|row| row.and_then(&mut prepare_record).map_err(with_key))
+            .map(|row| row.and_then(&mut prepare_record).map_err(add_key_to_error))
             .collect()
     }
 
@@ -207,7 +207,7 @@ impl DaprKeys {
             return Ok(record);
         };
 
-        let is_mark = key == BY_KEY_MARK;
+        let is_layout_mark = key == BY_KEY_MARK;
         let is_by_key = self.options.partition_by_key && bucket.store == self.options.store();
         let key_bucket = StateBucket {
             partition_key: PartitionBy::Key.partition_key(key),
@@ -232,14 +232,14 @@ impl DaprKeys {
             has_capacity,
             "the source has more than {MAX_TYPES} prefixes"
         );
-        let partition_by = if is_mark || is_by_key {
+        let partition_by = if is_layout_mark || is_by_key {
             PartitionBy::Key
         } else {
             PartitionBy::Prefix
         };
         self.layouts.insert(actor.clone(), partition_by);
 
-        if is_by_key && !is_mark {
+        if is_by_key && !is_layout_mark {
             let is_taken = self.may_collide() && self.self_placed.contains(&value_digest());
             ensure!(
                 !is_taken,
@@ -308,7 +308,7 @@ impl DaprKeys {
         }
 
         let row = |listed: reminders::ListedReminder| {
-            let progress = self.progress.get(&short_digest(&listed.key()));
+            let progress = self.progress.get(&short_digest(&listed.track_key()));
             skip_if_finished(listed.into_record(self.options.namespace(), progress))
         };
         match reminders::parse_list(value) {
@@ -400,7 +400,7 @@ impl DaprKeys {
     ///
     /// Dapr keeps the actors of each app apart, whereas here the actors of two apps would be mixed.
     fn claim_actor_type(&mut self, actor_type: &str, app: &str) -> anyhow::Result<()> {
-        if let Some(first) = self.apps.get(actor_type) {
+        if let Some(first) = self.app_by_actor_type.get(actor_type) {
             ensure!(
                 first == app,
                 "the app {first} has actors of this type, too: leave one app out with --skip-app"
@@ -410,10 +410,11 @@ impl DaprKeys {
 
         names::check_type(actor_type)?;
         ensure!(
-            self.apps.len() < MAX_TYPES,
+            self.app_by_actor_type.len() < MAX_TYPES,
             "the source has more than {MAX_TYPES} actor types"
         );
-        self.apps.insert(actor_type.to_owned(), app.to_owned());
+        self.app_by_actor_type
+            .insert(actor_type.to_owned(), app.to_owned());
         Ok(())
     }
 
@@ -425,12 +426,12 @@ impl DaprKeys {
         let text = std::str::from_utf8(value)
             .ok()
             .and_then(|text| text.split_once(SEPARATOR));
-        let sealed = text
+        let ciphertext = text
             .and_then(|(text, _)| STANDARD.decode(text).ok())
             .filter(|bytes| bytes.len() >= ENCRYPTION_OVERHEAD_BYTES);
 
-        match (self.options.encrypted, sealed) {
-            (Some(true), sealed) => sealed
+        match (self.options.encrypted, ciphertext) {
+            (Some(true), ciphertext) => ciphertext
                 .map(Bytes::from)
                 .context("the value is not encrypted"),
             (None, Some(_)) => {
@@ -474,7 +475,7 @@ fn validate_record(mut record: BackupRecord, now: Timestamp) -> ImportRow {
             reminder,
         } => {
             if !actor.is_service_key() {
-                reminders::complete(actor, name, reminder)?;
+                reminders::validate_and_set_repeats(actor, name, reminder)?;
             }
             let name = name.clone();
             let spec = reminder.spec.clone();

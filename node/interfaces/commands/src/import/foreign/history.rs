@@ -16,7 +16,7 @@ use callboard_cluster::import_mark;
 use callboard_machine::partition::StateValue;
 use callboard_types::bucket;
 
-use crate::cluster::{ListingTail, fetch_state_page};
+use crate::cluster::{ListingLine, fetch_state_page};
 use crate::loader::{LoadMode, RowLoader};
 use crate::operator_client::OperatorClient;
 
@@ -110,7 +110,7 @@ pub async fn earlier_imports(
         let page = fetch_state_page(client, request.clone()).await?;
         let mut cursor = None;
         for line in page.lines() {
-            let line: ListingTail =
+            let line: ListingLine =
                 serde_json::from_slice(line).context("the node's response cannot be read")?;
             if line.store.as_deref() == Some(import_mark::STORE)
                 && let Some(namespace) = &line.namespace

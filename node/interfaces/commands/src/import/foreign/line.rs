@@ -38,7 +38,7 @@ pub struct DaprRow {
 /// The fields that only a line of `state export` has.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct OwnLineMarks {
+struct LineKindMarkers {
     kind: Option<IgnoredAny>,
     state_key: Option<IgnoredAny>,
     other_key: Option<IgnoredAny>,
@@ -71,7 +71,7 @@ impl ImportLine {
             return Ok(None);
         }
 
-        let marks: OwnLineMarks = serde_json::from_slice(line)?;
+        let marks: LineKindMarkers = serde_json::from_slice(line)?;
         if marks.hidden {
             return Ok(Some(Self::Hidden));
         }

@@ -164,7 +164,7 @@ pub fn parse_list(value: &[u8]) -> anyhow::Result<Vec<ListedReminder>> {
 
 impl ListedReminder {
     /// Returns the key of the reminder's track.
-    pub fn key(&self) -> String {
+    pub fn track_key(&self) -> String {
         format!("{}||{}||{}", self.actor_type, self.actor_id, self.name)
     }
 
@@ -176,9 +176,9 @@ impl ListedReminder {
     ) -> anyhow::Result<Option<BackupRecord>> {
         let first = self
             .first_due
-            .with_context(|| format!("the reminder {} has no time", self.key()))?;
-        let period =
-            parse_period(&self.period).with_context(|| format!("the reminder {}", self.key()))?;
+            .with_context(|| format!("the reminder {} has no time", self.track_key()))?;
+        let period = parse_period(&self.period)
+            .with_context(|| format!("the reminder {}", self.track_key()))?;
         let period =
             period.filter(|period| !period.interval.is_zero() && !period.interval.is_negative());
 
@@ -393,7 +393,11 @@ fn remaining_record(
 }
 
 /// Checks that an owner can fire the reminder, and sets the number of its firings from its period.
-pub fn complete(actor: &ActorKey, name: &str, reminder: &mut StoredReminder) -> anyhow::Result<()> {
+pub fn validate_and_set_repeats(
+    actor: &ActorKey,
+    name: &str,
+    reminder: &mut StoredReminder,
+) -> anyhow::Result<()> {
     ensure!(
         !bucket::is_bucket_namespace(&actor.namespace),
         "a state store has no reminders"

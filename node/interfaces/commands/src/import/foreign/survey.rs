@@ -143,12 +143,12 @@ fn destination_for(record: &BackupRecord) -> [String; 3] {
             }),
             _,
         ) => {
-            let owner = if prefix.is_empty() {
+            let store_label = if prefix.is_empty() {
                 store
             } else {
                 format!("{store}, prefix {prefix}")
             };
-            [namespace, "keys of stores".to_owned(), owner]
+            [namespace, "keys of stores".to_owned(), store_label]
         }
         (None, Some(app)) => [&*actor.namespace, "jobs", app].map(str::to_owned),
         (None, None) => [&*actor.namespace, category, &*actor.actor_type].map(str::to_owned),

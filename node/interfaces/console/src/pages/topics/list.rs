@@ -97,7 +97,7 @@ fn topic_table(topics: &[TopicLine]) -> Markup {
         }
     }
 
-    table.or_empty(
+    table.render_or_placeholder(
         "No topics",
         "A topic exists from its first event or subscription on.",
     )

@@ -238,7 +238,7 @@ fn headers_to_metadata(headers: &HeaderMap) -> HashMap<String, String> {
 /// Converts a message from the app into a request id and its HTTP response. Returns `None` if the
 /// message is not a response.
 pub fn parse_response(message: FromApp) -> Option<(String, Response<Bytes>)> {
-    let empty_response = |cancel: bool| {
+    let firing_response = |cancel: bool| {
         let mut response = Response::new(Bytes::new());
         if cancel {
             response
@@ -280,9 +280,9 @@ pub fn parse_response(message: FromApp) -> Option<(String, Response<Bytes>)> {
         }
 
         RequestType::ReminderResponse(reply) | RequestType::TimerResponse(reply) => {
-            (reply.id, empty_response(reply.cancel))
+            (reply.id, firing_response(reply.cancel))
         }
-        RequestType::DeactivateResponse(reply) => (reply.id, empty_response(false)),
+        RequestType::DeactivateResponse(reply) => (reply.id, firing_response(false)),
 
         RequestType::RequestFailed(failed) => {
             let mut response = Response::new(Bytes::from(failed.message));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use callboard_base::tasks::Tasks;
 use callboard_dapr::actor_config::ActorTypeConfig;
-use callboard_http::client::http1::OPEN;
+use callboard_http::client::http1::ALWAYS_OPEN;
 use callboard_proto::dapr::runtime::subscribe_actor_events_request_alpha1::RequestType;
 use callboard_proto::dapr::runtime::subscribe_actor_events_response_alpha1::ResponseType;
 use callboard_proto::dapr::runtime::{
@@ -90,7 +90,7 @@ async fn turns_go_over_the_stream_of_their_type_and_are_lost_when_it_ends() {
     let app = channel(&tasks);
     assert!(!app.may_host());
     assert!(matches!(
-        app.call_if(meow(), OPEN).await,
+        app.call_gated(meow(), ALWAYS_OPEN).await,
         Err(Error::NotSent(_))
     ));
     let (responses, mut asked) = app.host_over_stream(types(&["cat"])).unwrap();
@@ -98,7 +98,7 @@ async fn turns_go_over_the_stream_of_their_type_and_are_lost_when_it_ends() {
         app.may_host() && hosted(&app.watch().borrow()) == ["cat"] && app.watch().borrow().healthy
     );
     let (answered, ()) = tokio::join!(
-        app.call_if(meow(), OPEN),
+        app.call_gated(meow(), ALWAYS_OPEN),
         answer(&responses, &mut asked, "purr")
     );
     assert_eq!(answered.unwrap().body(), "purr");
@@ -107,7 +107,7 @@ async fn turns_go_over_the_stream_of_their_type_and_are_lost_when_it_ends() {
         assert!(asked.recv().await.is_some());
         drop(responses);
     };
-    let (lost, ()) = tokio::join!(app.call_if(meow(), OPEN), cut);
+    let (lost, ()) = tokio::join!(app.call_gated(meow(), ALWAYS_OPEN), cut);
     assert!(
         matches!(lost, Err(Error::Lost(_))),
         "the app may have run it"
@@ -126,7 +126,7 @@ async fn nothing_is_sent_through_a_closed_gate() {
     let app = channel(&tasks);
     let (_responses, mut asked) = app.host_over_stream(types(&["cat"])).unwrap();
     assert!(matches!(
-        app.call_if(meow(), &|| false).await,
+        app.call_gated(meow(), &|| false).await,
         Err(Error::Forbidden)
     ));
     assert!(asked.try_recv().is_err());
@@ -139,7 +139,7 @@ async fn a_newer_stream_serves_the_type_after_the_older_one_has_ended_its_instan
     let app = channel(&tasks);
     let (first, mut of_first) = app.host_over_stream(types(&["cat", "dog"])).unwrap();
     let (answered, ()) = tokio::join!(
-        app.call_if(meow(), OPEN),
+        app.call_gated(meow(), ALWAYS_OPEN),
         answer(&first, &mut of_first, "first")
     );
     assert_eq!(answered.unwrap().body(), "first");
@@ -155,7 +155,7 @@ async fn a_newer_stream_serves_the_type_after_the_older_one_has_ended_its_instan
     );
     assert!(ended.unwrap().status().is_success());
     let (answered, ()) = tokio::join!(
-        app.call_if(meow(), OPEN),
+        app.call_gated(meow(), ALWAYS_OPEN),
         answer(&second, &mut of_second, "second")
     );
     assert_eq!(answered.unwrap().body(), "second");
@@ -167,7 +167,7 @@ async fn a_newer_stream_serves_the_type_after_the_older_one_has_ended_its_instan
         "the host sees the change, and ends its instances of the type"
     );
     let (answered, ()) = tokio::join!(
-        app.call_if(meow(), OPEN),
+        app.call_gated(meow(), ALWAYS_OPEN),
         answer(&first, &mut of_first, "first again")
     );
     assert_eq!(answered.unwrap().body(), "first again");
@@ -181,11 +181,11 @@ async fn a_request_that_is_too_large_is_refused_and_the_stream_stays_open() {
     let (responses, mut asked) = app.host_over_stream(types(&["cat"])).unwrap();
     let large = meow().map(|_| Bytes::from(vec![0; 1 << 20]));
     assert!(matches!(
-        app.call_if(large, OPEN).await,
+        app.call_gated(large, ALWAYS_OPEN).await,
         Err(Error::Invalid(_))
     ));
     let (answered, ()) = tokio::join!(
-        app.call_if(meow(), OPEN),
+        app.call_gated(meow(), ALWAYS_OPEN),
         answer(&responses, &mut asked, "purr")
     );
     assert_eq!(answered.unwrap().body(), "purr");

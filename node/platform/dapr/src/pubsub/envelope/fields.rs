@@ -40,7 +40,7 @@ pub(crate) fn read_fields(
     let fields = json
         .deserialize_map(LimitedFields(max_fields))
         .and_then(|fields| json.end().map(|()| fields));
-    let fields = fields.map_err(|error| Error::NoCloudEvent(error.to_string()))?;
+    let fields = fields.map_err(|error| Error::InvalidCloudEvent(error.to_string()))?;
     OverBudget::check_limit(fields.len() as u64, max_fields, "fields in its CloudEvent")?;
     Ok(fields)
 }

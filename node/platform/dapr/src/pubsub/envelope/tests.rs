@@ -171,7 +171,7 @@ fn an_own_envelope_keeps_its_fields_but_not_its_place() {
         assert!(
             matches!(
                 publish(broken.as_bytes(), CLOUD_EVENT, &[]),
-                Err(Error::NoCloudEvent(_))
+                Err(Error::InvalidCloudEvent(_))
             ),
             "{broken}"
         );
@@ -216,7 +216,7 @@ fn a_raw_event_has_no_envelope_until_a_raw_subscription_wraps_it() {
     assert_eq!(event.payload, "hi");
     assert_eq!(
         ReceivedEvent::read(event.payload.clone()).unwrap_err(),
-        received::Error::NoCloudEvent
+        received::Error::NotCloudEvent
     );
     let wrapped = ReceivedEvent::wrap_raw(&event.payload, "9", "bus", "orders", &event.metadata);
     assert_eq!(

@@ -81,7 +81,7 @@ pub(super) struct CostEstimate<'a> {
 impl<'a> CostEstimate<'a> {
     /// Adds the cost of a node, and returns the bounds of its result.
     pub(super) fn visit(&mut self, node: &'a IdedExpr) -> ValueExtent {
-        self.spend(STEP);
+        self.add_work(STEP);
         if let Some(value) = self.resolve_path(node) {
             return self.measure(value);
         }
@@ -103,12 +103,12 @@ impl<'a> CostEstimate<'a> {
             Expr::Literal(LiteralValue::Bytes(bytes)) => ValueExtent::text(bytes.inner().len()),
             Expr::Literal(_) | Expr::Struct(_) | Expr::Unspecified => ValueExtent::SMALL,
             Expr::List(_) | Expr::Map(_) => {
-                let parts = self.read_operands(node);
+                let parts = self.visit_operands(node);
                 self.allocate(ValueExtent::collection(parts.into_iter()))
             }
             Expr::Call(call) => {
                 let combined = self
-                    .read_operands(node)
+                    .visit_operands(node)
                     .into_iter()
                     .fold(ValueExtent::SMALL, ValueExtent::combine);
                 if LARGE_FUNCTIONS.contains(&call.func_name.as_str()) {
@@ -126,11 +126,11 @@ impl<'a> CostEstimate<'a> {
     fn resolve_path(&mut self, node: &IdedExpr) -> Option<&'a Value> {
         match &node.expr {
             Expr::Ident(name) => {
-                self.spend(name.len() as u64);
+                self.add_work(name.len() as u64);
                 is_event(node).then_some(self.event)
             }
             Expr::Select(select) => {
-                self.spend(STEP * (1 + self.variables.len() as u64) + select.field.len() as u64);
+                self.add_work(STEP * (1 + self.variables.len() as u64) + select.field.len() as u64);
                 self.resolve_path(&select.operand)
                     .filter(|_| !select.test)
                     .map(|object| &object[&select.field])
@@ -148,9 +148,9 @@ impl<'a> CostEstimate<'a> {
                 };
 
                 let parent = self.resolve_path(parent)?;
-                self.spend(STEP);
+                self.add_work(STEP);
                 if let LiteralValue::String(name) = index {
-                    self.spend(name.inner().len() as u64);
+                    self.add_work(name.inner().len() as u64);
                     return Some(&parent[name.inner()]);
                 }
                 let LiteralValue::Int(position) = index else {
@@ -215,13 +215,13 @@ impl<'a> CostEstimate<'a> {
         }
     }
 
-    fn read_operands(&mut self, node: &'a IdedExpr) -> Vec<ValueExtent> {
+    fn visit_operands(&mut self, node: &'a IdedExpr) -> Vec<ValueExtent> {
         let extents: Vec<_> = operands(node)
             .into_iter()
             .map(|operand| self.visit(operand))
             .collect();
         for extent in &extents {
-            self.spend(extent.size);
+            self.add_work(extent.size);
         }
         extents
     }
@@ -231,7 +231,7 @@ impl<'a> CostEstimate<'a> {
         value
     }
 
-    fn spend(&mut self, work: u64) {
+    fn add_work(&mut self, work: u64) {
         self.work = self.work.saturating_add(work);
     }
 }

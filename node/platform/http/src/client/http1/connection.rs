@@ -33,7 +33,7 @@ const RESET_WINDOW: Duration = Duration::from_secs(2);
 pub type WriteGate<'a> = &'a (dyn Fn() -> bool + Send + Sync);
 
 /// A gate that is always open.
-pub const OPEN: WriteGate<'static> = &|| true;
+pub const ALWAYS_OPEN: WriteGate<'static> = &|| true;
 
 /// Why an exchange failed.
 #[derive(Debug, thiserror::Error)]
@@ -106,7 +106,7 @@ impl ConnectionDriver {
 
 /// The state of a connection before a request.
 pub(super) struct ExchangeStart {
-    at: Instant,
+    started_at: Instant,
     written: u64,
     read: u64,
     /// Head and body go out together.
@@ -117,7 +117,7 @@ impl ExchangeStart {
     pub(super) fn new(request: &Request<Body>, meter: &ByteMeter) -> Self {
         let is_one_write = request.body().as_full().is_some();
         Self {
-            at: clock::monotonic(),
+            started_at: clock::monotonic(),
             written: meter.written(),
             read: meter.read(),
             is_one_write,
@@ -132,7 +132,7 @@ impl ExchangeStart {
     /// caller also checks that the server has closed its port.
     pub(super) fn looks_unread(&self, meter: &ByteMeter) -> bool {
         let is_one_read = self.is_one_write && meter.written() - self.written <= SINGLE_READ_BYTES;
-        let is_prompt = clock::monotonic().saturating_since(self.at) <= RESET_WINDOW;
+        let is_prompt = clock::monotonic().saturating_since(self.started_at) <= RESET_WINDOW;
         meter.is_reset() && meter.read() == self.read && is_one_read && is_prompt
     }
 }
@@ -182,7 +182,7 @@ pub(super) fn exchange(
     async move {
         // Without a waker, it must not wait because the task has used up its budget.
         let mut response = std::pin::pin!(tokio::task::unconstrained(response?));
-        let sent = std::future::poll_fn(|cx| {
+        let outcome = std::future::poll_fn(|cx| {
             let ended = driver.drive(cx);
             // The response can only arrive through `drive`, so it needs no waker of its own.
             match response
@@ -194,24 +194,24 @@ pub(super) fn exchange(
                 Poll::Ready(result) => Poll::Ready(Some(result)),
             }
         });
-        let sent = sent.await;
-        let written = meter.written() > written_before;
+        let outcome = outcome.await;
+        let was_written = meter.written() > written_before;
 
-        match sent {
+        match outcome {
             Some(Ok(response)) => {
                 *responses = KEEP_ALIVE_THRESHOLD.min(*responses + 1);
                 Ok(response)
             }
             Some(Err(mut failed)) => {
-                let unsent = failed.take_message().filter(|_| !written).map(Box::new);
+                let unsent = failed.take_message().filter(|_| !was_written).map(Box::new);
                 Err(ExchangeFailure {
-                    error: classify(&failed.into_error(), written),
+                    error: classify(&failed.into_error(), was_written),
                     unsent,
                 })
             }
             None => {
                 let text = "the connection ended without an answer".to_owned();
-                let error = if written {
+                let error = if was_written {
                     SendError::Lost(text)
                 } else {
                     SendError::NotSent(text)
@@ -225,7 +225,7 @@ pub(super) fn exchange(
     }
 }
 
-fn classify(error: &hyper::Error, written: bool) -> SendError {
+fn classify(error: &hyper::Error, was_written: bool) -> SendError {
     let mut source = std::error::Error::source(error);
     while let Some(inner) = source {
         if let Some(body) = inner.downcast_ref::<body::Error>() {
@@ -235,10 +235,10 @@ fn classify(error: &hyper::Error, written: bool) -> SendError {
     }
 
     let text = describe(error);
-    if written && error.is_parse() {
+    if was_written && error.is_parse() {
         return SendError::Malformed(text);
     }
-    if written {
+    if was_written {
         SendError::Lost(text)
     } else {
         SendError::NotSent(text)

@@ -103,7 +103,7 @@ fn when_a_caller_leaves_another_call_may_try() {
 #[test]
 fn counts_are_set_to_zero_after_their_interval() {
     let settings = BreakerSettings {
-        interval: Duration::from_millis(10),
+        reset_interval: Duration::from_millis(10),
         ..settings(total_failures(2))
     };
     let mut breaker = CircuitBreaker::new(&settings, at(0));

@@ -27,12 +27,12 @@ impl ReloadScene {
         let source = ResourceSource {
             directories,
             configurations,
-            names_configuration: true,
+            has_config_flag: true,
             app_speaks_grpc: false,
             own_files: OwnFiles::default(),
             ignored_middleware: Vec::new(),
-            means_built_in_broker: false,
-            default_store: false,
+            confirms_built_in_broker: false,
+            needs_default_store: false,
             app_id: "app".into(),
             namespace: None,
             env: |_| None,
@@ -344,7 +344,7 @@ fn the_default_store_stays_beside_those_of_files_that_the_user_has_not_named() {
             .store("statestore")
             .is_none()
     );
-    scene.source.default_store = true;
+    scene.source.needs_default_store = true;
     assert!(
         scene
             .write("a.yaml", &store("carts"))
@@ -380,7 +380,7 @@ fn rules_in_a_resource_folder_stop_a_node_whose_user_names_no_configuration() {
     let rules =
         "kind: Configuration\nmetadata: {name: c}\nspec: {accessControl: {defaultAction: deny}}";
     let mut scene = ReloadScene::of(&[("c.yaml", rules)]);
-    scene.source.names_configuration = false;
+    scene.source.has_config_flag = false;
     assert!(
         matches!(scene.source.load(), Err(Error::WithoutEffect(_)))
             && scene.source.check().is_err()

@@ -1,7 +1,7 @@
 //! The HTTP handlers for the state of an actor: saving a transaction, and reading one key.
 
 use callboard_base::clock;
-use callboard_handler::headers::TTL_EXPIRES;
+use callboard_handler::headers::TTL_EXPIRE_TIME;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiError, json, no_content};
 use callboard_types::ActorKey;
@@ -40,7 +40,7 @@ pub async fn get(api: &ActorApi, actor: &ActorKey, key: &str) -> Result<Response
         operations::state::expiry(&value).and_then(|expires| HeaderValue::try_from(expires).ok());
     let mut response = json(value.value);
     if let Some(expires) = expires {
-        response.headers_mut().insert(TTL_EXPIRES, expires);
+        response.headers_mut().insert(TTL_EXPIRE_TIME, expires);
     }
     Ok(response)
 }

@@ -71,7 +71,7 @@ pub async fn invoke(
         return Err(ApiError::new(ApiCode::PermissionDenied, message));
     }
 
-    let key = CallerKey::from_call(&headers)?.map(|client_key| {
+    let idempotency_key = CallerKey::from_call(&headers)?.map(|client_key| {
         let request = [
             method.as_bytes(),
             query.unwrap_or_default().as_bytes(),
@@ -90,7 +90,7 @@ pub async fn invoke(
     // A little earlier than the caller's own limit, so that the caller gets the reason.
     let deadline = timeout.map(|timeout| clock::monotonic().saturating_add(timeout / 10 * 9));
     let is_known = || api.actors.knows_type(actor);
-    let watch = api
+    let call_stats = api
         .node
         .app
         .stats()
@@ -104,7 +104,7 @@ pub async fn invoke(
         Ok(uri) => {
             let mut turn = ActorTurn::call(actor.clone(), AppCall { uri, headers, body }, deadline);
             turn.chain = chain.map(ReentrancyId::from);
-            turn.key = key;
+            turn.key = idempotency_key;
             match api.node.resources.current_with(ResourcePart::Resiliency) {
                 None => call_result(
                     actor,
@@ -118,16 +118,16 @@ pub async fn invoke(
         }
     };
 
-    watch.end(response_status(&response).map_err(|failure| &failure.error.message));
+    call_stats.end(response_status(&response).map_err(|failure| &failure.error.message));
     response.map_err(ApiError::from)
 }
 
 /// Removes the headers that the app must not get, and adds those that identify the caller.
 fn prepare_headers(headers: &mut HeaderMap, caller: &str, namespace: &str) {
-    let closed = headers.remove_rare(&internal_headers::CLOSED);
+    let closed = headers.remove_rare(&internal_headers::EVENT_METHODS_DENIED);
     header_filter::filter_request(headers);
     if let Some(mark) = closed.filter(|_| caller == INGRESS_APP) {
-        headers.insert(internal_headers::CLOSED, mark);
+        headers.insert(internal_headers::EVENT_METHODS_DENIED, mark);
     }
     headers.remove(CONTENT_LENGTH);
 

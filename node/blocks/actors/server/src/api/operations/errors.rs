@@ -78,7 +78,7 @@ impl EndpointErrors {
 /// Converts an error that is the same on all endpoints. Returns `None` if each endpoint has its
 /// own.
 pub fn common_error(error: &Error) -> Option<ApiError> {
-    let owner = match error {
+    let owner_error = match error {
         Error::Closed => {
             return Some(ApiError::new(
                 ApiCode::ActorRuntimeClosed,
@@ -92,10 +92,10 @@ pub fn common_error(error: &Error) -> Option<ApiError> {
         | Error::Invalid(_) => {
             return None;
         }
-        Error::Owner(owner) => owner,
+        Error::Owner(owner_error) => owner_error,
     };
 
-    let code = match owner {
+    let code = match owner_error {
         OwnerError::Refused(TurnRefusal::StackDepth) => ApiCode::ActorStackDepth,
         OwnerError::Refused(TurnRefusal::MailboxFull) => ApiCode::TooManyRequests,
         OwnerError::Refused(TurnRefusal::TooManyWaiting | TurnRefusal::TooManyActivations)
@@ -124,7 +124,7 @@ pub fn common_error(error: &Error) -> Option<ApiError> {
         | OwnerError::Storage(_) => return None,
     };
 
-    let api_error = ApiError::new(code, owner.to_string());
+    let api_error = ApiError::new(code, owner_error.to_string());
     Some(match api_error.status {
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
             api_error.retry_after(TRANSIENT_RETRY_AFTER)

@@ -37,7 +37,7 @@ pub async fn put(
     request: ReminderRequest,
 ) -> Result<(), ApiError> {
     names::check_reminder_name(name).map_err(ApiError::bad_request)?;
-    check_actor(api, actor).await?;
+    check_actor_hosted(api, actor).await?;
 
     let now = clock::wall();
     let plan = request
@@ -62,7 +62,7 @@ pub async fn put(
 
 pub async fn get(api: &ActorApi, actor: &ActorKey, name: &str) -> Result<StoredReminder, ApiError> {
     names::check_reminder_name(name).map_err(ApiError::bad_request)?;
-    check_actor(api, actor).await?;
+    check_actor_hosted(api, actor).await?;
 
     match api.actors.app_reminder(actor, name).await {
         Ok(reminder) => Ok(reminder),
@@ -82,7 +82,7 @@ pub async fn delete(
     name: &str,
 ) -> Result<(), ApiError> {
     names::check_reminder_name(name).map_err(ApiError::bad_request)?;
-    check_actor(api, actor).await?;
+    check_actor_hosted(api, actor).await?;
     api.actors
         .delete_reminder(actor, source, name)
         .await
@@ -94,7 +94,7 @@ pub async fn list_for_actor(
     api: &ActorApi,
     actor: &ActorKey,
 ) -> Result<Vec<(String, StoredReminder)>, ApiError> {
-    check_actor(api, actor).await?;
+    check_actor_hosted(api, actor).await?;
     let limit = api.node.config.limits.reminders_per_actor;
     api.actors
         .app_reminders(actor, limit)
@@ -105,7 +105,7 @@ pub async fn list_for_actor(
 /// Returns the reminders of all actors of a type, or an error if there are too many for one
 /// response.
 pub async fn list_for_type(api: &ActorApi, actor_type: &str) -> Result<Vec<ReminderRow>, ApiError> {
-    check_type(api, actor_type).await?;
+    check_type_hosted(api, actor_type).await?;
     let found = scan_type(&api.actors, actor_type, None, MAX_LISTED + 1).await;
     let found = found.map_err(|error| errors::GET_REMINDER.api_error(&error))?;
 
@@ -125,7 +125,7 @@ pub async fn delete_for_type(
     actor_type: &str,
     source: WriteSource,
 ) -> Result<(), ApiError> {
-    check_type(api, actor_type).await?;
+    check_type_hosted(api, actor_type).await?;
 
     // Continue after the last page: the scan still shows a reminder whose deletion is held until
     // the end of a turn.
@@ -149,7 +149,7 @@ pub async fn delete_for_actor(
     actor: &ActorKey,
     source: WriteSource,
 ) -> Result<(), ApiError> {
-    check_actor(api, actor).await?;
+    check_actor_hosted(api, actor).await?;
 
     let deletion = async {
         loop {
@@ -210,7 +210,7 @@ pub async fn scan_type(
     walk(&filter, after, bounds, position, read).await
 }
 
-async fn check_type(api: &ActorApi, actor_type: &str) -> Result<(), ApiError> {
+async fn check_type_hosted(api: &ActorApi, actor_type: &str) -> Result<(), ApiError> {
     names::check_type(actor_type).map_err(ApiError::bad_request)?;
     check_reserved(actor_type)?;
     if api.actors.hosts_type(actor_type).await {
@@ -220,7 +220,7 @@ async fn check_type(api: &ActorApi, actor_type: &str) -> Result<(), ApiError> {
     }
 }
 
-async fn check_actor(api: &ActorApi, actor: &ActorKey) -> Result<(), ApiError> {
+async fn check_actor_hosted(api: &ActorApi, actor: &ActorKey) -> Result<(), ApiError> {
     if api.actors.hosts_actor(actor).await {
         Ok(())
     } else {

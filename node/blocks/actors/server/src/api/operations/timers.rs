@@ -19,9 +19,10 @@ pub async fn put(
 ) -> Result<(), ApiError> {
     names::check_timer_name(name).map_err(ApiError::bad_request)?;
     if !api.actors.hosts_actor(actor).await {
-        let (kind, id) = (&actor.actor_type, &actor.actor_id);
-        let reason =
-            format_args!("can't create timer for actor {kind}||{id}: actor type not registered");
+        let (actor_type, id) = (&actor.actor_type, &actor.actor_id);
+        let reason = format_args!(
+            "can't create timer for actor {actor_type}||{id}: actor type not registered"
+        );
         return Err(errors::PUT_TIMER.error(reason));
     }
 

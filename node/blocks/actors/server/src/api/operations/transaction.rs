@@ -187,7 +187,7 @@ fn expiry_after(seconds: i64, now: Timestamp) -> Option<Timestamp> {
     u64::try_from(seconds)
         .ok()
         .filter(|seconds| *seconds > 0)
-        .map(|s| now.saturating_add(Duration::from_secs(s)))
+        .map(|seconds| now.saturating_add(Duration::from_secs(seconds)))
 }
 
 #[cfg(test)]

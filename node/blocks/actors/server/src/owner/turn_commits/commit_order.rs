@@ -58,7 +58,7 @@ pub(super) async fn supersede_held(
 
 /// Waits until the commits of all turns that have ended by now are durable or have failed.
 async fn wait_for_ended_turns(gate: &ActivationGate) -> Result<(), Error> {
-    let latest = gate.held().latest();
+    let latest = gate.held().latest_commit();
     with_commit_timeout(
         gate.wait_until(move |held| held.outcome(latest))
             .map(|_fate| Ok(())),

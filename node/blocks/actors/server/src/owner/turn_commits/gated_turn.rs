@@ -71,7 +71,8 @@ impl GatedTurn {
 
         // After a failed event or call with a key, an SDK may keep changes in memory that it has
         // not saved. The next attempt would save them together with its own.
-        let is_first = !dedup_ops.is_empty() || matches!(self.keyed, Some(KeyedCall::First(_)));
+        let is_deduplicated =
+            !dedup_ops.is_empty() || matches!(self.keyed, Some(KeyedCall::First(_)));
         let held_writes = match (&result, end) {
             (Ok(response), _) if is_success(response) => {
                 if let Some(KeyedCall::First(key)) = &self.keyed {
@@ -81,7 +82,7 @@ impl GatedTurn {
             }
             // The handler may still run, and write.
             (_, TurnEnd::Lost | TurnEnd::Cut) => HeldWrites::Discard,
-            (_, TurnEnd::Done) if is_first => HeldWrites::Discard,
+            (_, TurnEnd::Done) if is_deduplicated => HeldWrites::Discard,
             (_, TurnEnd::Done | TurnEnd::NotDispatched) => HeldWrites::DiscardIfAny,
         };
         let outcome = TurnOutcome {

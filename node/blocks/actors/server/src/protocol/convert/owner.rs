@@ -24,7 +24,7 @@ use crate::protocol::{
     ServiceRequest, WriteAuthor,
 };
 
-fn encode_mark(mark: &EventMark) -> wire::TurnEvent {
+fn encode_event_mark(mark: &EventMark) -> wire::TurnEvent {
     let topic = &mark.shard.topic;
     wire::TurnEvent {
         namespace: topic.namespace.to_string(),
@@ -37,7 +37,7 @@ fn encode_mark(mark: &EventMark) -> wire::TurnEvent {
     }
 }
 
-fn decode_mark(event: wire::TurnEvent) -> EventMark {
+fn decode_event_mark(event: wire::TurnEvent) -> EventMark {
     let shard = TopicKey::new(event.namespace, event.pubsub, event.topic).shard(event.shard);
     EventMark {
         shard,
@@ -47,7 +47,7 @@ fn decode_mark(event: wire::TurnEvent) -> EventMark {
     }
 }
 
-fn encode_key(key: &IdempotencyKey) -> wire::TurnKey {
+fn encode_idempotency_key(key: &IdempotencyKey) -> wire::TurnKey {
     wire::TurnKey {
         id: key.id.clone(),
         fingerprint: key.fingerprint.clone(),
@@ -55,7 +55,7 @@ fn encode_key(key: &IdempotencyKey) -> wire::TurnKey {
     }
 }
 
-fn decode_key(
+fn decode_idempotency_key(
     wire::TurnKey {
         id,
         fingerprint,
@@ -156,8 +156,12 @@ fn encode_turn(turn: &ActorTurn) -> wire::Turn {
         tick: turn.tick.as_ref().map(encode_tick),
         limit_ms: turn.response_timeout.map(encode_duration),
         last_host: turn.last_host.map(|host| host.0),
-        event: turn.event.as_deref().map(encode_mark).map(Box::new),
-        key: turn.key.as_deref().map(encode_key).map(Box::new),
+        event: turn.event.as_deref().map(encode_event_mark).map(Box::new),
+        key: turn
+            .key
+            .as_deref()
+            .map(encode_idempotency_key)
+            .map(Box::new),
     }
 }
 
@@ -260,8 +264,8 @@ fn decode_turn(actor: &ActorKey, turn: wire::Turn) -> Result<ActorTurn, InvalidM
         response_timeout: turn.limit_ms.map(decode_duration),
         last_host: turn.last_host.map(NodeId),
         tick: turn.tick.map(decode_tick),
-        event: turn.event.map(|event| Box::new(decode_mark(*event))),
-        key: turn.key.map(|key| Box::new(decode_key(*key))),
+        event: turn.event.map(|event| Box::new(decode_event_mark(*event))),
+        key: turn.key.map(|key| Box::new(decode_idempotency_key(*key))),
         ..ActorTurn::new(
             kind,
             actor.clone(),
@@ -346,7 +350,8 @@ pub fn decode_actor_response(
     message: wire::ActorResponse,
 ) -> Result<ActorResponse, InvalidMessage> {
     use wire::actor_response::Outcome as WireOutcome;
-    let reminder = |record: &Bytes| StoredReminder::decode(record).map_err(malformed("reminder"));
+    let decode_reminder =
+        |record: &Bytes| StoredReminder::decode(record).map_err(malformed("reminder"));
 
     Ok(match require("outcome", message.outcome)? {
         WireOutcome::Response(response) => ActorResponse::Response(decode_response(response)?),
@@ -364,9 +369,10 @@ pub fn decode_actor_response(
             }
         })),
         WireOutcome::Reminder(record) if record.is_empty() => ActorResponse::Reminder(None),
-        WireOutcome::Reminder(record) => ActorResponse::Reminder(Some(reminder(&record)?)),
+        WireOutcome::Reminder(record) => ActorResponse::Reminder(Some(decode_reminder(&record)?)),
         WireOutcome::Reminders(reminders) => {
-            let named = |named: wire::NamedReminder| Ok((named.name, reminder(&named.reminder)?));
+            let named =
+                |named: wire::NamedReminder| Ok((named.name, decode_reminder(&named.reminder)?));
             ActorResponse::Reminders(
                 reminders
                     .reminders

@@ -168,11 +168,12 @@ pub fn write(
     adds: bool,
 ) -> Result<(), InvalidHeader> {
     let is_request = message.kind == MessageKind::Request;
-    let write = |list: &mut String, name: &str, nth: Option<usize>, value: &str| match (adds, nth) {
-        (true, _) => pairs::add(list, name, value),
-        (false, Some(nth)) => pairs::set_nth(list, name, nth, value),
-        (false, None) => pairs::set(list, name, value),
-    };
+    let write_pair =
+        |list: &mut String, name: &str, nth: Option<usize>, value: &str| match (adds, nth) {
+            (true, _) => pairs::add(list, name, value),
+            (false, Some(nth)) => pairs::set_nth(list, name, nth, value),
+            (false, None) => pairs::set(list, name, value),
+        };
 
     match part {
         ChangedPart::Header(Some(name), _) if adds => {
@@ -183,10 +184,10 @@ pub fn write(
             message.headers.insert(name.clone(), header_value(&text)?);
         }
         ChangedPart::Query(Some(name), nth) => {
-            message.change_query(|query| write(query, name, *nth, &text))
+            message.change_query(|query| write_pair(query, name, *nth, &text))
         }
         ChangedPart::Form(Some(name), nth) => {
-            message.change_form(|form| write(form, name, *nth, &text))
+            message.change_form(|form| write_pair(form, name, *nth, &text))
         }
         ChangedPart::Header(None, _) | ChangedPart::Query(None, _) | ChangedPart::Form(None, _) => {
         }

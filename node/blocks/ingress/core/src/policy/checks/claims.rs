@@ -16,7 +16,7 @@ use crate::template::{MessageTemplate, UnresolvedVariable};
 use crate::variable::{FlowState, VariableId};
 
 /// The claims that have elements of their own.
-const REGISTERED: [&str; 8] = ["kid", "iss", "sub", "aud", "iat", "exp", "nbf", "jti"];
+const REGISTERED_CLAIMS: [&str; 8] = ["kid", "iss", "sub", "aud", "iat", "exp", "nbf", "jti"];
 
 /// Reads the variables of one policy, and makes its faults.
 #[derive(Debug, Clone)]
@@ -28,7 +28,7 @@ pub struct JwtStep {
 impl JwtStep {
     pub fn parse(element: &XmlElement, compiler: &BundleCompiler<'_>) -> Self {
         Self {
-            name: compiler.step.clone(),
+            name: compiler.policy_name.clone(),
             ignores_unresolved: element.child_flag("IgnoreUnresolvedVariables", false),
         }
     }
@@ -59,7 +59,7 @@ impl JwtStep {
     pub fn secret(&self, variable: VariableId, state: &FlowState) -> Result<String, FlowFault> {
         let unresolved = || UnresolvedVariable(state.names().name(variable).to_owned());
         self.handle_unresolved(state.text(variable).ok_or_else(unresolved))
-            .inspect(|secret| state.hide(secret))
+            .inspect(|secret| state.mask_in_trace(secret))
     }
 
     /// Reads a duration such as `30s`, in milliseconds.
@@ -291,7 +291,7 @@ impl AdditionalClaims {
         refuse_unknown_children(element, "", "Claim", compiler);
         let (reserved, invalid_name_code, invalid_type_code) = match item_kind {
             "Claim" => (
-                &REGISTERED[..],
+                &REGISTERED_CLAIMS[..],
                 "InvalidNameForAdditionalClaim",
                 "InvalidTypeForAdditionalClaim",
             ),

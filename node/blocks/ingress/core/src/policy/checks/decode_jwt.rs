@@ -40,13 +40,13 @@ impl DecodeJwt {
             compiler
                 .names
                 .sources
-                .write(format!("jwt.{}.{name}", compiler.step));
+                .write(format!("jwt.{}.{name}", compiler.policy_name));
         }
         for part in ["claim", "header", "decoded.claim", "decoded.header"] {
             compiler
                 .names
                 .sources
-                .write_family(format!("jwt.{}.{part}.", compiler.step));
+                .write_family(format!("jwt.{}.{part}.", compiler.policy_name));
         }
 
         // Read all values of the header: if a request had two tokens, the target might read the one
@@ -127,22 +127,27 @@ impl DecodeJwt {
                 .into(),
         );
 
-        let end = time_claim(&token.claims, "exp");
-        set("is_expired", end.is_some_and(|end| end <= now).into());
-        let Some(end) = end else { return };
-        let remaining = end.saturating_sub(now);
+        let expires_at = time_claim(&token.claims, "exp");
+        set(
+            "is_expired",
+            expires_at
+                .is_some_and(|expires_at| expires_at <= now)
+                .into(),
+        );
+        let Some(expires_at) = expires_at else { return };
+        let remaining = expires_at.saturating_sub(now);
         let sign = if remaining < 0 { "-" } else { "" };
-        let time = remaining.unsigned_abs();
-        let hours = time / 3_600_000;
-        let minutes = time / 60_000 % 60;
-        let seconds = time / 1_000 % 60;
+        let millis = remaining.unsigned_abs();
+        let hours = millis / 3_600_000;
+        let minutes = millis / 60_000 % 60;
+        let seconds = millis / 1_000 % 60;
         set("seconds_remaining", (remaining / 1_000).into());
         let formatted = format!(
             "{sign}{hours:02}:{minutes:02}:{seconds:02}.{:03}",
-            time % 1_000
+            millis % 1_000
         );
         set("time_remaining_formatted", formatted.into());
-        if let Some(date) = DateTime::from_timestamp_millis(end) {
+        if let Some(date) = DateTime::from_timestamp_millis(expires_at) {
             set(
                 "expiry_formatted",
                 date.format("%Y-%m-%dT%H:%M:%S%.3f+0000").to_string().into(),

@@ -21,11 +21,11 @@ const WITHOUT_EFFECT: [&str; 5] = [
 ];
 
 /// Refuses the children that have content and are not read. The names in a list have spaces between
-/// them. Only the first child with a name of `once` is read.
+/// them. Only the first child with a name of `single_names` is read.
 pub(super) fn refuse_unknown_children(
     element: &XmlElement,
-    once: &str,
-    many: &str,
+    single_names: &str,
+    repeatable_names: &str,
     compiler: &mut BundleCompiler<'_>,
 ) {
     for child in &element.children {
@@ -34,11 +34,11 @@ pub(super) fn refuse_unknown_children(
         let is_first = element
             .child(name)
             .is_some_and(|first| std::ptr::eq(first, child));
-        let is_read = is_in(many) || (is_in(once) && is_first);
+        let is_read = is_in(repeatable_names) || (is_in(single_names) && is_first);
         let is_empty = child.is_blank() && child.attributes.is_empty();
 
         if !is_read && !is_empty && !WITHOUT_EFFECT.contains(&name.as_str()) {
-            let qualifier = if is_in(once) { "a second " } else { "" };
+            let qualifier = if is_in(single_names) { "a second " } else { "" };
             compiler.problems.error(format!(
                 "line {line}: {qualifier}<{name}> has no effect in <{}>",
                 element.name
@@ -123,14 +123,14 @@ pub(super) fn source_message<'a>(
             return FlowFault::for_step(kind, "NonMessageVariable", text);
         }
 
-        let unavailable = if kind.ends_with("threatprotection") {
+        let code = if kind.ends_with("threatprotection") {
             "SourceUnavailable"
         } else {
             "SourceMessageNotAvailable"
         };
         FlowFault::for_step(
             kind,
-            unavailable,
+            code,
             format!("{name} message is not available for {step}"),
         )
     })

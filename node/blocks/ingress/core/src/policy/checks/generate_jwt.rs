@@ -36,15 +36,15 @@ pub struct GenerateJwt {
     not_before: Option<TextOrRef>,
     claims: AdditionalClaims,
     headers: AdditionalClaims,
-    critical: Option<TextOrRef>,
+    critical_headers: Option<TextOrRef>,
     output: VariableId,
 }
 
 impl GenerateJwt {
     /// Compiles the policy. Reports the problem and returns `None` if it is invalid.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
-        let names = parse_algorithms(element, compiler)?;
-        let &[algorithm] = names.as_slice() else {
+        let algorithms = parse_algorithms(element, compiler)?;
+        let &[algorithm] = algorithms.as_slice() else {
             let text = format!("line {}: a token has only one algorithm", element.line);
             compiler
                 .problems
@@ -75,7 +75,7 @@ impl GenerateJwt {
             not_before: optional_setting(element, "NotBefore", compiler),
             claims: AdditionalClaims::parse(element, "Claim", compiler),
             headers: AdditionalClaims::parse(element, "Header", compiler),
-            critical: optional_setting(element, "CriticalHeaders", compiler),
+            critical_headers: optional_setting(element, "CriticalHeaders", compiler),
             output: match element.child_text("OutputVariable") {
                 Some(name) => compiler.output(name),
                 None => compiler.policy_variable("jwt", "generated_jwt"),
@@ -93,7 +93,7 @@ impl GenerateJwt {
         );
         let token = token.map_err(|error| self.step.fault(error.into()))?;
 
-        state.hide(&token);
+        state.mask_in_trace(&token);
         state.set(self.output, token);
         Ok(())
     }
@@ -102,10 +102,10 @@ impl GenerateJwt {
         let mut header = TokenFields::new();
         header.insert("typ".to_owned(), "JWT".into());
         header.extend(self.headers.read(&self.step, state)?);
-        if let Some(id) = self.text(self.key_id.as_ref(), state)? {
+        if let Some(id) = self.read_setting(self.key_id.as_ref(), state)? {
             header.insert("kid".to_owned(), id.into());
         }
-        if let Some(names) = self.text(self.critical.as_ref(), state)? {
+        if let Some(names) = self.read_setting(self.critical_headers.as_ref(), state)? {
             header.insert("crit".to_owned(), split_list(&names).collect());
         }
         Ok(header)
@@ -114,49 +114,54 @@ impl GenerateJwt {
     fn payload(&self, state: &FlowState) -> Result<TokenFields, FlowFault> {
         let step = &self.step;
         let now = state.clock.now();
-        let audience = |text: String| {
+        let audience_claim = |text: String| {
             if text.contains(',') {
                 split_list(&text).collect()
             } else {
                 Value::from(text)
             }
         };
-        let seconds = |time: i64| Value::from(time.div_euclid(1_000));
+        let to_seconds = |millis: i64| Value::from(millis.div_euclid(1_000));
 
         let lifetime = self
             .expires_in
             .as_ref()
             .map(|setting| step.duration(setting, state))
             .transpose()?;
-        let not_before = self.text(self.not_before.as_ref(), state)?;
+        let not_before = self.read_setting(self.not_before.as_ref(), state)?;
         let not_before = not_before
             .map(|text| parse_time(&text, now).ok_or(JwtError::InvalidConfiguration))
             .transpose();
         let id = self
-            .text(self.id.as_ref(), state)?
+            .read_setting(self.id.as_ref(), state)?
             .or_else(|| self.id.as_ref().map(|_| uuid(&*state.clock)));
 
         let registered = [
             (
                 "sub",
-                self.text(self.subject.as_ref(), state)?.map(Value::from),
+                self.read_setting(self.subject.as_ref(), state)?
+                    .map(Value::from),
             ),
             (
                 "iss",
-                self.text(self.issuer.as_ref(), state)?.map(Value::from),
+                self.read_setting(self.issuer.as_ref(), state)?
+                    .map(Value::from),
             ),
             (
                 "aud",
-                self.text(self.audience.as_ref(), state)?.map(audience),
+                self.read_setting(self.audience.as_ref(), state)?
+                    .map(audience_claim),
             ),
-            ("iat", Some(seconds(now))),
+            ("iat", Some(to_seconds(now))),
             (
                 "nbf",
-                not_before.map_err(|error| step.fault(error))?.map(seconds),
+                not_before
+                    .map_err(|error| step.fault(error))?
+                    .map(to_seconds),
             ),
             (
                 "exp",
-                lifetime.map(|lifetime| seconds(now.saturating_add(lifetime))),
+                lifetime.map(|lifetime| to_seconds(now.saturating_add(lifetime))),
             ),
             ("jti", id.map(Value::from)),
         ];
@@ -171,7 +176,7 @@ impl GenerateJwt {
     }
 
     /// Reads a setting. Returns `None` if it is missing or empty.
-    fn text(
+    fn read_setting(
         &self,
         setting: Option<&TextOrRef>,
         state: &FlowState,

@@ -52,20 +52,20 @@ impl JsonLimits {
         // If the message has several types, a server may take any of them.
         let is_json = message
             .header_values(&CONTENT_TYPE)
-            .any(|kind| kind.to_ascii_lowercase().contains("json"));
+            .any(|content_type| content_type.to_ascii_lowercase().contains("json"));
         let Some(text) = message.text().filter(|text| is_json && !text.is_empty()) else {
             return Ok(());
         };
 
         let exceeded = Cell::new(None);
         let mut reader = serde_json::Deserializer::from_str(&text);
-        let top = LimitedJson {
+        let root = LimitedJson {
             limits: self,
             depth: 0,
             length: self.text_length,
             exceeded: &exceeded,
         };
-        top.deserialize(&mut reader)
+        root.deserialize(&mut reader)
             .and_then(|()| reader.end())
             .map_err(|error| {
                 let reason = match exceeded.get() {
@@ -103,7 +103,7 @@ impl LimitedJson<'_> {
     }
 
     /// The reader for the values in an array or an object.
-    fn inner<E: de::Error>(self) -> Result<Self, E> {
+    fn descend<E: de::Error>(self) -> Result<Self, E> {
         self.check::<E>(self.depth + 1, self.limits.depth)?;
         Ok(Self {
             depth: self.depth + 1,
@@ -152,7 +152,7 @@ impl<'de> Visitor<'de> for LimitedJson<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
-        let inner = self.inner::<A::Error>()?;
+        let inner = self.descend::<A::Error>()?;
         let mut count = 0;
         while items.next_element_seed(inner)?.is_some() {
             count += 1;
@@ -162,7 +162,7 @@ impl<'de> Visitor<'de> for LimitedJson<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
-        let inner = self.inner::<A::Error>()?;
+        let inner = self.descend::<A::Error>()?;
         let mut count = 0;
         while entries
             .next_key_seed(Self {

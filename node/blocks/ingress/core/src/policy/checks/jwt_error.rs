@@ -58,7 +58,7 @@ impl From<TokenError> for JwtError {
             }
             TokenError::Header(_) | TokenError::Claims(_) => Self::InvalidJsonFormat,
             TokenError::NoAlgorithm => Self::NoAlgorithmFoundInHeader,
-            TokenError::OtherAlgorithm { .. } => Self::AlgorithmMismatch,
+            TokenError::WrongAlgorithm { .. } => Self::AlgorithmMismatch,
             TokenError::SignatureLength(_) | TokenError::Signature => Self::InvalidToken,
             TokenError::UnreadableKey => Self::KeyParsingFailed,
             TokenError::ShortSecret => Self::InsufficientKeyLength,

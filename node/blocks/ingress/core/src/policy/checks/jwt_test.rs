@@ -258,7 +258,7 @@ fn a_generated_token_becomes_variables_and_stays_out_of_traces() {
 
 fn curve_key(id: &str) -> Value {
     let (_, der) = pem::decode_block(CURVE_PRIVATE).unwrap();
-    let (x, y) = pem::curve_pair(&der).unwrap().1[1..].split_at(32);
+    let (x, y) = pem::parse_ec_key_pair(&der).unwrap().1[1..].split_at(32);
     let [x, y] = [x, y].map(|number| BASE64_URL_SAFE_NO_PAD.encode(number));
     json!({"kid": id, "kty": "EC", "crv": "P-256", "x": x, "y": y})
 }

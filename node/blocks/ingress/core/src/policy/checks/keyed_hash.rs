@@ -82,7 +82,7 @@ impl HmacPolicy {
             Some(name) => compiler.output(name),
             None => compiler.policy_variable("hmac", "output"),
         };
-        let spelling = element
+        let output_encoding = element
             .child("Output")
             .map(|child| ByteEncoding::from_attribute(child, ByteEncoding::Base64, compiler));
 
@@ -95,7 +95,7 @@ impl HmacPolicy {
             message: template,
             template_variable,
             expected,
-            output: (output, spelling.unwrap_or(ByteEncoding::Base64)),
+            output: (output, output_encoding.unwrap_or(ByteEncoding::Base64)),
             ignores_unresolved: element.child_flag("IgnoreUnresolvedVariables", false),
             info_variables: ["message", "outputencoding"]
                 .map(|name| compiler.policy_variable("hmac", name)),
@@ -116,7 +116,7 @@ impl HmacPolicy {
         let secret = state
             .text(self.key.0)
             .ok_or_else(|| unresolved(unresolved_variable(self.key.0, state)))?;
-        state.hide(&secret);
+        state.mask_in_trace(&secret);
         let key = self
             .key
             .1
@@ -126,12 +126,12 @@ impl HmacPolicy {
             return Err(fault("EmptySecretKey", "The secret key is empty"));
         }
 
-        let message = self.render(state).map_err(unresolved)?;
+        let message = self.render_message(state).map_err(unresolved)?;
         let mac = self.hash.sign(&key, message.as_bytes());
         let mac = mac.ok_or_else(|| fault("HmacCalculationFailed", "Invalid secret key"))?;
         state.set(self.info_variables[0], message);
 
-        if let Some((expected, spelling)) = &self.expected {
+        if let Some((expected, expected_encoding)) = &self.expected {
             let expected = expected.resolve(state).map_err(unresolved)?;
             if expected.is_empty() {
                 return Err(fault(
@@ -141,7 +141,7 @@ impl HmacPolicy {
             }
             // Both are hashed again, so the time of the comparison says nothing about the right
             // value.
-            let expected_hash = spelling
+            let expected_hash = expected_encoding
                 .decode(&expected)
                 .and_then(|bytes| self.hash.sign(&key, &bytes));
             if expected_hash != self.hash.sign(&key, &mac) {
@@ -159,7 +159,7 @@ impl HmacPolicy {
         Ok(())
     }
 
-    fn render(&self, state: &FlowState) -> Result<String, UnresolvedVariable> {
+    fn render_message(&self, state: &FlowState) -> Result<String, UnresolvedVariable> {
         match self.template_variable.map(|variable| {
             state
                 .text(variable)

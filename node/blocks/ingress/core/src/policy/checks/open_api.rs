@@ -46,11 +46,11 @@ impl ApiPath {
         let mut pattern = regex::escape(pieces.next().unwrap_or_default());
         let mut names = Vec::new();
         for piece in pieces {
-            let (name, plain) = piece
+            let (name, literal) = piece
                 .split_once('}')
                 .ok_or_else(|| format!("the path {key} lacks a brace"))?;
             names.push(name.to_owned());
-            pattern = format!("{pattern}([^/]+){}", regex::escape(plain));
+            pattern = format!("{pattern}([^/]+){}", regex::escape(literal));
         }
 
         let pattern = Regex::new(&format!("^{pattern}/?$")).map_err(|error| error.to_string())?;
@@ -61,7 +61,7 @@ impl ApiPath {
         })
     }
 
-    fn values(&self, path: &str) -> Vec<(String, String)> {
+    fn parameters(&self, path: &str) -> Vec<(String, String)> {
         let Some(groups) = self.pattern.captures(path) else {
             return Vec::new();
         };
@@ -187,11 +187,11 @@ impl OpenApiCheck {
             api_path.ok_or_else(|| format!("No API path found that matches request '{path}'"));
 
         let check = |api_path| {
-            self.check(api_path, path, &request.verb, message, &state.budget)?;
-            let others = &request.other_verbs() | &request.verbs_in_form();
-            others
-                .iter()
-                .try_for_each(|verb| self.check(api_path, path, verb, message, &state.budget))
+            self.check_operation(api_path, path, &request.verb, message, &state.budget)?;
+            let override_verbs = &request.other_verbs() | &request.verbs_in_form();
+            override_verbs.iter().try_for_each(|verb| {
+                self.check_operation(api_path, path, verb, message, &state.budget)
+            })
         };
         let Err(error) = api_path.and_then(check) else {
             return Ok(());
@@ -210,7 +210,7 @@ impl OpenApiCheck {
     }
 
     /// Validates `message` against the operation for `verb` on the matched path.
-    fn check(
+    fn check_operation(
         &self,
         api_path: &ApiPath,
         path: &str,
@@ -219,8 +219,8 @@ impl OpenApiCheck {
         budget: &WorkBudget,
     ) -> Result<(), String> {
         let document = &*self.document;
-        let item = document.resolve(&document.root["paths"][&api_path.key]);
-        let operation = item
+        let path_item = document.resolve(&document.root["paths"][&api_path.key]);
+        let operation = path_item
             .get(verb.to_ascii_lowercase())
             .filter(|operation| operation.is_object());
         let operation = operation
@@ -234,13 +234,13 @@ impl OpenApiCheck {
         // Those of the operation are first, because they replace those of the path.
         let listed = items(&operation["parameters"])
             .iter()
-            .chain(items(&item["parameters"]));
+            .chain(items(&path_item["parameters"]));
         let parameters: Vec<&Value> = listed
             .map(|parameter| document.resolve(parameter))
             .collect();
         let query: Vec<(String, String)> = pairs::pairs(&message.query).collect();
         for located in [
-            ("path", api_path.values(path)),
+            ("path", api_path.parameters(path)),
             ("query", query),
             headers(message),
             cookies(message),
@@ -352,30 +352,32 @@ impl OpenApiCheck {
             return Ok(());
         }
 
-        let without_parameters = |kind: &str| {
-            kind.split(';')
+        let without_parameters = |content_type: &str| {
+            content_type
+                .split(';')
                 .next()
                 .unwrap_or_default()
                 .trim()
                 .to_ascii_lowercase()
         };
-        let kind = without_parameters(if message.content_type().is_empty() {
+        let content_type = without_parameters(if message.content_type().is_empty() {
             "application/json"
         } else {
             message.content_type()
         });
 
         let media_ranges = [
-            kind.clone(),
-            format!("{}/*", kind.split('/').next().unwrap_or_default()),
+            content_type.clone(),
+            format!("{}/*", content_type.split('/').next().unwrap_or_default()),
             "*/*".to_owned(),
         ];
         let found = media_ranges.iter().find_map(|media_ranges| {
             entries(content).find(|(media_type, _)| without_parameters(media_type) == *media_ranges)
         });
-        let (_, media) = found
-            .ok_or_else(|| format!("Content-Type '{kind}' does not match any allowed types"))?;
-        if !kind.ends_with("json") {
+        let (_, media) = found.ok_or_else(|| {
+            format!("Content-Type '{content_type}' does not match any allowed types")
+        })?;
+        if !content_type.ends_with("json") {
             return Ok(());
         }
 
@@ -504,13 +506,13 @@ fn array_value(
 /// Converts the text of a parameter to JSON. It becomes a number or a boolean if the schema does
 /// not accept it as a string.
 fn coerce_value(text: &str, schema: &Value, check: &SchemaCheck<'_>) -> Value {
-    let plain = Value::from(text);
+    let as_string = Value::from(text);
     let scalar = parse_json::<Value>(text.as_bytes())
         .ok()
         .filter(|value| value.is_number() || value.is_boolean());
     scalar
-        .filter(|_| check.check(schema, &plain).is_err())
-        .unwrap_or(plain)
+        .filter(|_| check.check(schema, &as_string).is_err())
+        .unwrap_or(as_string)
 }
 
 fn headers(message: &HttpMessage) -> LocatedParameters {

@@ -35,11 +35,11 @@ impl PublishedKeys {
     pub async fn current(
         &self,
         url: TargetUrl,
-        id: Option<&str>,
+        key_id: Option<&str>,
         clock: &dyn FlowClock,
         outside: &impl Outside,
     ) -> Option<Arc<[WebKey]>> {
-        let set = self.cache_for(&url.text);
+        let cache = self.cache_for(&url.text);
         let now = move || {
             Instant(
                 u64::try_from(clock.steady())
@@ -47,7 +47,8 @@ impl PublishedKeys {
                     .saturating_mul(1_000),
             )
         };
-        set.current(id, now, move || fetch(url, clock, outside))
+        cache
+            .current(key_id, now, move || fetch(url, clock, outside))
             .await
     }
 

@@ -18,7 +18,7 @@ use super::elements::ByteEncoding;
 use crate::extract::java_regex::JavaRegex;
 use crate::message::MessageKind;
 
-const UNKNOWN_KEYWORDS: &str = "if contains prefixItems patternProperties propertyNames \
+const UNSUPPORTED_KEYWORDS: &str = "if contains prefixItems patternProperties propertyNames \
      dependencies dependentRequired dependentSchemas unevaluatedItems unevaluatedProperties \
      $dynamicRef";
 const COMBINATIONS: [&str; 3] = ["allOf", "anyOf", "oneOf"];
@@ -95,7 +95,7 @@ fn compile_patterns(root: &Value) -> Result<BTreeMap<String, JavaRegex>, String>
             continue;
         }
 
-        if let Some(keyword) = UNKNOWN_KEYWORDS
+        if let Some(keyword) = UNSUPPORTED_KEYWORDS
             .split_whitespace()
             .find(|keyword| value.get(*keyword).is_some())
         {
@@ -238,18 +238,18 @@ impl<'a> SchemaCheck<'a> {
         validate_count(schema, text.chars().count(), "minLength", "maxLength")?;
         if let Some(pattern) = schema["pattern"].as_str() {
             let pattern = self.document.patterns.get(pattern);
-            let found = pattern.and_then(|pattern| pattern.is_match(text, self.budget).ok());
-            if found.is_none() {
+            let is_match = pattern.and_then(|pattern| pattern.is_match(text, self.budget).ok());
+            if is_match.is_none() {
                 self.steps_left.set(0);
             }
-            require(found == Some(true), "pattern")?;
+            require(is_match == Some(true), "pattern")?;
         }
 
         let is_uuid = || {
-            let has_digits = text
+            let is_hex = text
                 .chars()
                 .all(|letter| letter == '-' || letter.is_ascii_hexdigit());
-            has_digits && text.split('-').map(str::len).eq([8_usize, 4, 4, 4, 12])
+            is_hex && text.split('-').map(str::len).eq([8_usize, 4, 4, 4, 12])
         };
         let has_format = match schema["format"].as_str().unwrap_or_default() {
             "date" => text.len() == 10 && NaiveDate::parse_from_str(text, "%Y-%m-%d").is_ok(),
@@ -269,14 +269,19 @@ impl<'a> SchemaCheck<'a> {
     fn validate_array(&self, schema: &Value, array: &[Value], depth: usize) -> Result<(), String> {
         validate_count(schema, array.len(), "minItems", "maxItems")?;
         if schema["uniqueItems"] == true {
-            self.spend(array.iter().map(weight).sum())?;
-            let sorted = |item: &Value| {
+            self.spend(array.iter().map(copy_steps).sum())?;
+            let canonical_text = |item: &Value| {
                 let mut item = item.clone();
                 item.sort_all_objects();
                 item.to_string()
             };
             require(
-                array.iter().map(sorted).collect::<BTreeSet<_>>().len() == array.len(),
+                array
+                    .iter()
+                    .map(canonical_text)
+                    .collect::<BTreeSet<_>>()
+                    .len()
+                    == array.len(),
                 "uniqueItems",
             )?;
         }
@@ -328,11 +333,11 @@ impl<'a> SchemaCheck<'a> {
 }
 
 /// The steps for a copy of the value. The parser has limited its depth.
-fn weight(value: &Value) -> usize {
+fn copy_steps(value: &Value) -> usize {
     let inner: usize = items(value)
         .iter()
         .chain(entries(value).map(|(_, field)| field))
-        .map(weight)
+        .map(copy_steps)
         .sum();
     1 + inner + value.as_str().map_or(0, str::len) / BYTES_PER_STEP
 }
@@ -413,9 +418,10 @@ fn validate_number(schema: &Value, number: f64) -> Result<(), String> {
     }
 
     // 0.3 / 0.1 is not exactly 3.
-    let times = schema["multipleOf"].as_f64().map(|unit| number / unit);
-    let is_whole = |times: f64| (times - times.round()).abs() <= times.abs() * 4.0 * f64::EPSILON;
-    require(times.is_none_or(is_whole), "multipleOf")?;
+    let quotient = schema["multipleOf"].as_f64().map(|unit| number / unit);
+    let is_whole =
+        |quotient: f64| (quotient - quotient.round()).abs() <= quotient.abs() * 4.0 * f64::EPSILON;
+    require(quotient.is_none_or(is_whole), "multipleOf")?;
     require(
         schema["format"] != "int32"
             || (f64::from(i32::MIN)..=f64::from(i32::MAX)).contains(&number),

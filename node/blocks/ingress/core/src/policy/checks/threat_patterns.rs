@@ -64,15 +64,15 @@ impl ThreatPatterns {
             if ["FormParam", "JSONPayload", "XMLPayload"].contains(&&*child.name) {
                 compiler.names.read_body(source);
             }
-            for (holder, part) in searched_parts(child, compiler) {
+            for (rule_element, part) in searched_parts(child, compiler) {
                 match part {
                     Ok(part) => rules.push(ThreatRule {
                         part,
-                        patterns: compile_patterns(holder, compiler),
+                        patterns: compile_patterns(rule_element, compiler),
                     }),
                     Err(reason) => compiler
                         .problems
-                        .error(format!("line {}: {reason}", holder.line)),
+                        .error(format!("line {}: {reason}", rule_element.line)),
                 }
             }
         }
@@ -95,16 +95,16 @@ impl ThreatPatterns {
 
     pub fn run(&self, step: &str, state: &FlowState) -> Result<(), FlowFault> {
         let message = source_message(self.source, KIND, step, state)?;
-        let has_json = self
+        let has_json_rule = self
             .rules
             .iter()
             .any(|rule| matches!(rule.part, SearchedPart::Json(_)));
-        let has_xml = self
+        let has_xml_rule = self
             .rules
             .iter()
             .any(|rule| matches!(rule.part, SearchedPart::Xml(_)));
 
-        let json = if has_json {
+        let json = if has_json_rule {
             body_text(message, "json")
         } else {
             None
@@ -113,7 +113,7 @@ impl ThreatPatterns {
             .as_deref()
             .map(|xml_text| strict_json::parse(xml_text, &state.budget))
             .transpose();
-        let xml_text = if has_xml {
+        let xml_text = if has_xml_rule {
             body_text(message, "xml")
         } else {
             None
@@ -131,11 +131,11 @@ impl ThreatPatterns {
         };
         self.rules
             .iter()
-            .try_for_each(|rule| self.search(rule, &searched, step, state))
+            .try_for_each(|rule| self.apply_rule(rule, &searched, step, state))
     }
 
     /// Searches every value of a name, because servers differ in which one they use.
-    fn search(
+    fn apply_rule(
         &self,
         rule: &ThreatRule,
         searched: &SearchedMessage<'_>,
@@ -151,20 +151,20 @@ impl ThreatPatterns {
                 let decoded = percent_decode_str(&message.path)
                     .decode_utf8_lossy()
                     .into_owned();
-                rule.search([message.path.clone(), decoded], step, budget)
+                rule.refuse_matches([message.path.clone(), decoded], step, budget)
             }
             SearchedPart::Query(name) => {
-                rule.search(pairs::values(&message.query, name), step, budget)
+                rule.refuse_matches(pairs::values(&message.query, name), step, budget)
             }
             SearchedPart::Form(name) => {
                 // One byte that is not valid UTF-8 must not hide the form.
                 let form = body_text(message, "x-www-form-urlencoded").unwrap_or_default();
-                rule.search(pairs::values(&form, name), step, budget)
+                rule.refuse_matches(pairs::values(&form, name), step, budget)
             }
             SearchedPart::Header(name) => {
                 let lines = message.headers.get_all(name).into_iter();
                 let lines = lines.map(|line| String::from_utf8_lossy(line.as_bytes()).into_owned());
-                rule.search(lines.chain(message.header_values(name)), step, budget)
+                rule.refuse_matches(lines.chain(message.header_values(name)), step, budget)
             }
             SearchedPart::Variable(variable) => match state.text(*variable) {
                 None if !self.ignores_unresolved => {
@@ -174,13 +174,13 @@ impl ThreatPatterns {
                     );
                     Err(FlowFault::for_step(KIND, "VariableResolutionFailed", text))
                 }
-                value => rule.search(value, step, budget),
+                value => rule.refuse_matches(value, step, budget),
             },
             SearchedPart::Json(query) => {
                 let Some(document) = &searched.json else {
                     return Ok(());
                 };
-                rule.search(
+                rule.refuse_matches(
                     query
                         .find(document, JsonResult::Each)
                         .map_err(query_fault)?,
@@ -192,7 +192,7 @@ impl ThreatPatterns {
                 let Some(document) = &searched.xml else {
                     return Ok(());
                 };
-                rule.search(
+                rule.refuse_matches(
                     query
                         .find(document, XpathType::EachText)
                         .map_err(query_fault)?,
@@ -212,18 +212,18 @@ fn body_text(message: &HttpMessage, kind: &str) -> Option<String> {
 }
 
 impl ThreatRule {
-    fn search(
+    fn refuse_matches(
         &self,
         texts: impl IntoIterator<Item = String>,
         step: &str,
         budget: &WorkBudget,
     ) -> Result<(), FlowFault> {
         for text in texts {
-            for (source, pattern) in &self.patterns {
+            for (pattern_text, pattern) in &self.patterns {
                 if pattern.is_match(&text, budget)? {
                     let input: String = text.chars().take(MAX_QUOTED_CHARS).collect();
                     let text = format!(
-                        "Regular Expression Threat Detected in {step}: regex: {source} input: \
+                        "Regular Expression Threat Detected in {step}: regex: {pattern_text} input: \
                          {input}"
                     );
                     return Err(FlowFault::for_step(KIND, "ThreatDetected", text));
@@ -298,19 +298,22 @@ fn searched_parts<'a>(
 }
 
 fn compile_patterns(
-    holder: &XmlElement,
+    rule_element: &XmlElement,
     compiler: &mut BundleCompiler<'_>,
 ) -> Vec<(String, JavaRegex)> {
-    refuse_unknown_children(holder, "Expression Type", "Pattern", compiler);
-    if !holder.children_named("Pattern").any(XmlElement::has_text) {
+    refuse_unknown_children(rule_element, "Expression Type", "Pattern", compiler);
+    if !rule_element
+        .children_named("Pattern")
+        .any(XmlElement::has_text)
+    {
         compiler.problems.error_with_code(
             "NoPatternsToEnforce",
-            format!("line {}: it needs a Pattern", holder.line),
+            format!("line {}: it needs a Pattern", rule_element.line),
         );
     }
 
     let mut compiled = Vec::new();
-    for pattern in holder
+    for pattern in rule_element
         .children_named("Pattern")
         .filter(|pattern| pattern.has_text())
     {

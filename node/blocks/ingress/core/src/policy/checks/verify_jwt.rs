@@ -113,14 +113,14 @@ impl VerifyingKeys {
 pub struct VerifyJwt {
     decode: DecodeJwt,
     /// The fault for a text that is not a token.
-    no_token: JwtError,
+    not_a_token_error: JwtError,
     algorithms: Vec<&'static str>,
     keys: VerifyingKeys,
     /// Registered claims, their values, and the faults for other values.
     expected: Vec<(&'static str, TextOrRef, JwtError)>,
     claims: AdditionalClaims,
     headers: AdditionalClaims,
-    required: Option<TextOrRef>,
+    required_claims: Option<TextOrRef>,
     /// The maximum lifespan of a token, and the claim from which it is measured.
     lifespan: Option<(TextOrRef, &'static str)>,
     /// The tolerated clock skew.
@@ -128,7 +128,7 @@ pub struct VerifyJwt {
     known_headers: Option<TextOrRef>,
     ignores_critical: bool,
     ignores_issued_at: bool,
-    valid: VariableId,
+    valid_variable: VariableId,
 }
 
 impl VerifyJwt {
@@ -153,11 +153,11 @@ impl VerifyJwt {
         let uses_issue_time = element
             .child("MaxLifespan")
             .is_some_and(|setting| setting.attribute_flag("useIssueTime", false));
-        let begin = if uses_issue_time { "iat" } else { "nbf" };
+        let start_claim = if uses_issue_time { "iat" } else { "nbf" };
 
         Some(Self {
             decode: DecodeJwt::parse(element, compiler),
-            no_token: if element.child("Source").is_some() {
+            not_a_token_error: if element.child("Source").is_some() {
                 JwtError::FailedToDecode
             } else {
                 JwtError::InvalidToken
@@ -167,14 +167,14 @@ impl VerifyJwt {
             expected,
             claims: AdditionalClaims::parse(element, "Claim", compiler),
             headers: AdditionalClaims::parse(element, "Header", compiler),
-            required: optional_setting(element, "RequiredClaims", compiler),
+            required_claims: optional_setting(element, "RequiredClaims", compiler),
             lifespan: duration_setting(element, "MaxLifespan", compiler)
-                .map(|max_lifespan| (max_lifespan, begin)),
+                .map(|max_lifespan| (max_lifespan, start_claim)),
             allowance: duration_setting(element, "TimeAllowance", compiler),
             known_headers: optional_setting(element, "KnownHeaders", compiler),
             ignores_critical: element.child_flag("IgnoreCriticalHeaders", false),
             ignores_issued_at: element.child_flag("IgnoreIssuedAt", false),
-            valid: compiler.policy_variable("jwt", "valid"),
+            valid_variable: compiler.policy_variable("jwt", "valid"),
         })
     }
 
@@ -184,7 +184,7 @@ impl VerifyJwt {
         outside: &impl Outside,
     ) -> Result<(), FlowFault> {
         let step = &self.decode.step;
-        state.set(self.valid, false);
+        state.set(self.valid_variable, false);
 
         let text = self.decode.read_token(state)?;
         let token = SignedToken::parse(&text);
@@ -192,7 +192,7 @@ impl VerifyJwt {
             step.fault(if text.contains('.') {
                 error.into()
             } else {
-                self.no_token
+                self.not_a_token_error
             })
         })?;
 
@@ -202,7 +202,7 @@ impl VerifyJwt {
         self.check_claims(&token, state)?;
 
         self.decode.set_variables(&token, state);
-        state.set(self.valid, true);
+        state.set(self.valid_variable, true);
         Ok(())
     }
 
@@ -213,8 +213,8 @@ impl VerifyJwt {
         outside: &impl Outside,
     ) -> Result<(), FlowFault> {
         let step = &self.decode.step;
-        let fault = |error: JwtError| step.fault(error);
-        let token_fault = |error: TokenError| step.fault(error.into());
+        let fault = |error_if_unverified: JwtError| step.fault(error_if_unverified);
+        let token_fault = |error_if_unverified: TokenError| step.fault(error_if_unverified.into());
 
         let algorithm = token.algorithm().map_err(token_fault)?;
         if !self.algorithms.contains(&algorithm) {
@@ -224,7 +224,7 @@ impl VerifyJwt {
             }));
         }
 
-        let id = token.header.get("kid").and_then(Value::as_str);
+        let key_id = token.header.get("kid").and_then(Value::as_str);
         let keys: Option<Arc<[WebKey]>> = match &self.keys {
             VerifyingKeys::Secret(key) => {
                 return token
@@ -242,14 +242,14 @@ impl VerifyJwt {
                 url,
                 sets,
             } => match key_set_url(*variable, url, state) {
-                Some(url) => sets.current(url, id, &*state.clock, outside).await,
+                Some(url) => sets.current(url, key_id, &*state.clock, outside).await,
                 None => None,
             },
         };
         let keys = keys.ok_or_else(|| fault(JwtError::InvalidKeyConfiguration))?;
 
-        let mut candidates = find_by_id(&keys, id).take(MAX_KEYS_TRIED).peekable();
-        let error = match (candidates.peek(), id) {
+        let mut candidates = find_by_id(&keys, key_id).take(MAX_KEYS_TRIED).peekable();
+        let error_if_unverified = match (candidates.peek(), key_id) {
             (Some(_), _) => JwtError::InvalidToken,
             (None, Some(_)) => JwtError::NoMatchingPublicKey,
             (None, None) => JwtError::KeyIdMissing,
@@ -257,7 +257,7 @@ impl VerifyJwt {
         if candidates.any(|key| token.is_signed_by(algorithm, key)) {
             Ok(())
         } else {
-            Err(fault(error))
+            Err(fault(error_if_unverified))
         }
     }
 
@@ -299,8 +299,8 @@ impl VerifyJwt {
             .map(|setting| step.duration(setting, state))
             .transpose()?
             .unwrap_or(0);
-        let end = time_claim(claims, "exp");
-        if end.is_some_and(|end| end.saturating_add(allowance) <= now) {
+        let expiry = time_claim(claims, "exp");
+        if expiry.is_some_and(|expiry| expiry.saturating_add(allowance) <= now) {
             return Err(step.fault(JwtError::TokenExpired));
         }
 
@@ -320,9 +320,9 @@ impl VerifyJwt {
             return Ok(());
         };
         let max_lifespan = step.duration(max_lifespan, state)?;
-        let life = end.zip(time_claim(claims, begin));
+        let life = expiry.zip(time_claim(claims, begin));
         let is_within_limit =
-            life.is_some_and(|(end, begin)| end.saturating_sub(begin) <= max_lifespan);
+            life.is_some_and(|(expiry, begin)| expiry.saturating_sub(begin) <= max_lifespan);
         if is_within_limit {
             Ok(())
         } else {
@@ -335,11 +335,11 @@ impl VerifyJwt {
         for (name, expected, error) in &self.expected {
             let expected = step.read(expected, state)?;
             let found = token.claims.get(*name).unwrap_or(&Value::Null);
-            let is_audience = |audience: &Value| {
+            let is_allowed_audience = |audience: &Value| {
                 split_list(&expected).any(|allowed| audience.as_str() == Some(allowed))
             };
             let fits = found.as_str() == Some(&*expected)
-                || (*name == "aud" && items(found).iter().any(is_audience));
+                || (*name == "aud" && items(found).iter().any(is_allowed_audience));
             if !fits || expected.is_empty() {
                 return Err(step.fault(*error));
             }
@@ -350,14 +350,17 @@ impl VerifyJwt {
             (&self.headers, &token.header),
         ] {
             for (name, value) in expected.read(step, state)? {
-                if !found.get(&name).is_some_and(|found| is_same(found, &value)) {
+                if !found
+                    .get(&name)
+                    .is_some_and(|found| claim_matches(found, &value))
+                {
                     return Err(step.invalid_claim(&name));
                 }
             }
         }
 
         let required = self
-            .required
+            .required_claims
             .as_ref()
             .map(|names| step.read(names, state))
             .transpose()?
@@ -394,7 +397,7 @@ fn items(value: &Value) -> &[Value] {
 }
 
 /// Whether a claim has the expected value. Arrays are compared regardless of order.
-fn is_same(found: &Value, expected: &Value) -> bool {
+fn claim_matches(found: &Value, expected: &Value) -> bool {
     match (found.as_array(), expected.as_array()) {
         (Some(found), Some(expected)) => {
             expected.iter().all(|item| found.contains(item))

@@ -30,7 +30,8 @@ const GROUPS: [(&str, &str); 3] = [
     ),
 ];
 /// The name prefixes of encodings that encode markup as ASCII does.
-const ENCODINGS: [&str; 5] = ["utf-8", "utf8", "us-ascii", "iso-8859-", "windows-125"];
+const ASCII_COMPATIBLE_ENCODINGS: [&str; 5] =
+    ["utf-8", "utf8", "us-ascii", "iso-8859-", "windows-125"];
 
 #[derive(Debug, Clone)]
 pub struct XmlLimits {
@@ -44,7 +45,7 @@ pub struct XmlLimits {
     attributes: XmlLimit,
     namespaces: XmlLimit,
     children: XmlLimit,
-    counted: CountedChildren,
+    child_weights: CountedChildren,
     text: XmlLimit,
     attribute_value: XmlLimit,
     namespace_uri: XmlLimit,
@@ -94,7 +95,7 @@ impl XmlLimits {
         });
 
         let source = compiler.message(element.child_text("Source").unwrap_or("request"));
-        let counted = |name| {
+        let weight = |name| {
             usize::from(
                 structure
                     .child("ChildCount")
@@ -121,11 +122,11 @@ impl XmlLimits {
             attributes: limit(structure, "AttributeCountPerElement", "Attribute count"),
             namespaces: limit(structure, "NamespaceCountPerElement", "Namespace count"),
             children: limit(structure, "ChildCount", "Children count"),
-            counted: CountedChildren {
-                element: counted("includeElement"),
-                text: counted("includeText"),
-                comment: counted("includeComment"),
-                instruction: counted("includeProcessingInstruction"),
+            child_weights: CountedChildren {
+                element: weight("includeElement"),
+                text: weight("includeText"),
+                comment: weight("includeComment"),
+                instruction: weight("includeProcessingInstruction"),
             },
             text: limit(values, "Text", "Text length"),
             attribute_value: limit(values, "Attribute", "Attribute value length"),
@@ -150,8 +151,9 @@ impl XmlLimits {
             .iter()
             .map(|value| String::from_utf8_lossy(value.as_bytes()));
         let types = types.collect::<Vec<_>>().join(",").to_ascii_lowercase();
-        let is_xml = |kind: &str| {
-            kind.trim()
+        let is_xml = |content_type: &str| {
+            content_type
+                .trim()
                 .split([';', ' ', '\t'])
                 .next()
                 .is_some_and(|name| name.ends_with("xml"))
@@ -232,7 +234,10 @@ fn check_encoding(encoding: &str) -> Result<(), XmlThreat> {
     let name = encoding
         .trim_start_matches([' ', '=', '"'])
         .to_ascii_lowercase();
-    if ENCODINGS.iter().any(|known| name.starts_with(known)) {
+    if ASCII_COMPATIBLE_ENCODINGS
+        .iter()
+        .any(|known| name.starts_with(known))
+    {
         Ok(())
     } else {
         Err(XmlThreat::Encoding)
@@ -277,7 +282,7 @@ impl XmlScan<'_> {
                 byte_end,
                 ..
             } => {
-                self.add_child(limits.counted.element, byte_end)?;
+                self.add_child(limits.child_weights.element, byte_end)?;
                 self.text = TextRun::default();
                 self.child_counts.push(0);
 
@@ -304,9 +309,16 @@ impl XmlScan<'_> {
             | PullEvent::CData {
                 content, byte_end, ..
             } => {
-                let is_first = !self.text.has_content && !content.trim_ascii().is_empty();
-                self.add_child(if is_first { limits.counted.text } else { 0 }, byte_end)?;
-                self.text.has_content |= is_first;
+                let starts_content = !self.text.has_content && !content.trim_ascii().is_empty();
+                self.add_child(
+                    if starts_content {
+                        limits.child_weights.text
+                    } else {
+                        0
+                    },
+                    byte_end,
+                )?;
+                self.text.has_content |= starts_content;
                 self.text.length += content.chars().count();
                 if self.text.has_content {
                     limits.text.check(self.text.length)?;
@@ -315,11 +327,11 @@ impl XmlScan<'_> {
             PullEvent::Comment {
                 content, byte_end, ..
             } => {
-                self.add_child(limits.counted.comment, byte_end)?;
+                self.add_child(limits.child_weights.comment, byte_end)?;
                 limits.comment.check_length(&content)?;
             }
             PullEvent::ProcessingInstruction { pi, byte_end, .. } => {
-                self.add_child(limits.counted.instruction, byte_end)?;
+                self.add_child(limits.child_weights.instruction, byte_end)?;
                 limits.instruction_target.check_length(&pi.target)?;
                 limits
                     .instruction_data
@@ -334,8 +346,8 @@ impl XmlScan<'_> {
         Ok(())
     }
 
-    fn add_child(&mut self, weight: usize, end: usize) -> Result<(), XmlThreat> {
-        self.position = end;
+    fn add_child(&mut self, weight: usize, byte_end: usize) -> Result<(), XmlThreat> {
+        self.position = byte_end;
         let Some(children) = self.child_counts.last_mut() else {
             return Ok(());
         };

@@ -99,7 +99,7 @@ impl TextPatterns {
         let matches = self
             .patterns
             .iter()
-            .filter_map(|pattern| Some((pattern.segments(), pattern.captures(text)?)));
+            .filter_map(|pattern| Some((pattern.segment_count(), pattern.captures(text)?)));
         match self.source {
             TextSource::Path => {
                 // Of patterns with equally many segments, the first one is used.

@@ -50,7 +50,7 @@ impl FlowHost {
     }
 
     /// Charges `bytes` against the step's write limit, and reports the total to the runner.
-    fn count_written(&self, bytes: usize) -> Result<(), ScriptHostError> {
+    fn charge_written(&self, bytes: usize) -> Result<(), ScriptHostError> {
         self.written_bytes.set(
             self.written_bytes
                 .get()
@@ -127,7 +127,7 @@ impl ScriptHost for FlowHost {
         } else {
             0
         };
-        self.count_written(name.len() + value_bytes)?;
+        self.charge_written(name.len() + value_bytes)?;
 
         let value = match value {
             ScriptValue::Null | ScriptValue::Message => None,
@@ -199,7 +199,7 @@ impl ScriptHost for FlowHost {
             .iter()
             .map(|value| name.len() + value.len() + ENTRY_OVERHEAD_BYTES)
             .sum();
-        self.count_written(bytes)?;
+        self.charge_written(bytes)?;
 
         let mut state = self.state.lock();
         let kind = match family {
@@ -236,7 +236,7 @@ impl ScriptHost for FlowHost {
             .iter()
             .map(|(name, value)| name.len() + value.len())
             .sum();
-        self.count_written(url.len() + header_bytes + body.as_ref().map_or(0, String::len))?;
+        self.charge_written(url.len() + header_bytes + body.as_ref().map_or(0, String::len))?;
 
         // The error omits the URL, which may contain keys, because the client may see it.
         let url = TargetUrl::parse(&url.trim().replace(' ', "%20"), false, None);

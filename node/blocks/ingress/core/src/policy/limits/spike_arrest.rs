@@ -146,7 +146,7 @@ fn try_admit_counted(
     (spacing_micros, weight): (i64, i64),
     now: i64,
 ) -> bool {
-    let window: u64 = if rate.trim().to_ascii_lowercase().ends_with("pm") {
+    let window_ms: u64 = if rate.trim().to_ascii_lowercase().ends_with("pm") {
         60_000
     } else {
         1_000
@@ -157,8 +157,8 @@ fn try_admit_counted(
             scope: String::new(),
             key,
         },
-        allowed: window * 1_000 / u64::try_from(spacing_micros).unwrap_or(1).max(1),
-        window,
+        allowed: window_ms * 1_000 / u64::try_from(spacing_micros).unwrap_or(1).max(1),
+        window: window_ms,
         kind: QuotaKind::Rolling,
         weight: u64::try_from(weight).unwrap_or(1),
         is_distributed: false,
@@ -169,7 +169,7 @@ fn try_admit_counted(
 /// Parses a rate such as `100ps` into the microseconds between two requests.
 fn parse_spacing_micros(rate: &str) -> Option<i64> {
     let rate = rate.trim().to_ascii_lowercase();
-    let (number, unit) = match (rate.strip_suffix("ps"), rate.strip_suffix("pm")) {
+    let (number, unit_micros) = match (rate.strip_suffix("ps"), rate.strip_suffix("pm")) {
         (Some(number), _) => (number, 1_000_000),
         (None, Some(number)) => (number, 60_000_000),
         (None, None) => return None,
@@ -180,7 +180,7 @@ fn parse_spacing_micros(rate: &str) -> Option<i64> {
         .parse::<i64>()
         .ok()
         .filter(|number| *number > 0)
-        .map(|number| unit / number)
+        .map(|number| unit_micros / number)
 }
 
 #[cfg(test)]

@@ -118,7 +118,7 @@ impl ListedToken {
                 text,
             ));
         };
-        state.hide(&text);
+        state.mask_in_trace(&text);
 
         let other = if self.kind == OAuthTokenKind::Access {
             OAuthTokenKind::Refresh
@@ -254,19 +254,19 @@ impl TokenManagement {
                 if *kind == OAuthTokenKind::Code || !*ignores_status {
                     found.check(now)?;
                 }
-                found.publish(step, state, outside);
+                found.set_variables(step, state, outside);
             }
-            Self::GetClient(id) => publish_client(step, &id.read(state), state, outside)?,
+            Self::GetClient(id) => set_client_variables(step, &id.read(state), state, outside)?,
             Self::Set { token, attributes } => {
                 let mut found =
                     FoundToken::read(OAuthTokenKind::Access, token, state, outside).await?;
                 found.check(now)?;
                 found.set_attributes(attributes, state, outside).await?;
-                found.publish(step, state, outside);
+                found.set_variables(step, state, outside);
             }
             Self::Delete { kind, token } => {
                 let text = token.read(state);
-                state.hide(&text);
+                state.mask_in_trace(&text);
                 let request_id = state.facts.message_id.clone();
                 let delete = |record: &mut TokenRecord| {
                     record.status = OAuthTokenStatus::Used(request_id.clone());
@@ -338,7 +338,7 @@ fn check_revocation_target(
 }
 
 /// Sets the `oauthv2client` variables that describe the client with this id.
-fn publish_client(
+fn set_client_variables(
     step: &str,
     id: &str,
     state: &mut FlowState,

@@ -26,16 +26,16 @@ pub fn standard_fields(
     let seconds_until = |until: i64| (until - now - 1).max(0) / 1_000;
 
     let own_times = Some((record.issued_at, record.expires_at));
-    let partner = record
+    let partner_times = record
         .partner
         .as_ref()
-        .map(|partner| (partner.issued_at, partner.expires_at));
-    let (access, refresh) = if record.kind == OAuthTokenKind::Refresh {
-        (partner, own_times)
+        .map(|partner_times| (partner_times.issued_at, partner_times.expires_at));
+    let (access_times, refresh_times) = if record.kind == OAuthTokenKind::Refresh {
+        (partner_times, own_times)
     } else {
-        (own_times, partner)
+        (own_times, partner_times)
     };
-    let (issued_at, expires_at) = access.unwrap_or_default();
+    let (issued_at, expires_at) = access_times.unwrap_or_default();
 
     let mut fields = vec![
         field("client_id", &record.client_id),
@@ -54,11 +54,11 @@ pub fn standard_fields(
         field("refresh_count", record.refresh_count),
         field(
             "refresh_token_expires_in",
-            refresh.map_or(0, |(_, until)| seconds_until(until)),
+            refresh_times.map_or(0, |(_, until)| seconds_until(until)),
         ),
     ];
 
-    if let Some((issued_at, _)) = refresh {
+    if let Some((issued_at, _)) = refresh_times {
         fields.extend([
             field("refresh_token_issued_at", issued_at),
             field("refresh_token_status", "approved"),

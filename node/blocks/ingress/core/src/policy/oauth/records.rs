@@ -25,10 +25,10 @@ use crate::fault::FlowFault;
 use crate::outside::tokens::{TokenFreshness, TokenStore, TokenStoreUnavailable, TokenWrite};
 use crate::outside::{QuotaKind, QuotaRequest, ScopedKey};
 
-pub const MINUTE: i64 = 60_000;
-pub const DAY: i64 = 24 * 60 * MINUTE;
+pub const MINUTE_MS: i64 = 60_000;
+pub const DAY_MS: i64 = 24 * 60 * MINUTE_MS;
 /// The maximum lifetime of a token.
-pub const MAX_LIFETIME_MS: i64 = 730 * DAY;
+pub const MAX_LIFETIME_MS: i64 = 730 * DAY_MS;
 /// The maximum total size of the names and values of a token's attributes.
 const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
 /// The maximum size of the records that a node stores for one app and token kind within their
@@ -197,9 +197,9 @@ impl TokenRecord {
     /// A record outlasts its token, so that a client can learn that the token has expired.
     fn retain_until(&self) -> i64 {
         let grace_period = if self.kind == OAuthTokenKind::Code {
-            10 * MINUTE
+            10 * MINUTE_MS
         } else {
-            3 * DAY
+            3 * DAY_MS
         };
         self.expires_at.saturating_add(grace_period)
     }
@@ -241,7 +241,7 @@ impl TokenRevocation {
             let mark = self.raise_mark(stored.map(|(mark, _)| mark).unwrap_or_default(), now);
 
             let revision = stored.map(|(_, revision)| revision);
-            if write_stored(store, &key, revision, &mark, now + MAX_LIFETIME_MS + DAY).await? {
+            if write_stored(store, &key, revision, &mark, now + MAX_LIFETIME_MS + DAY_MS).await? {
                 return Ok(());
             }
         }
@@ -286,7 +286,7 @@ pub async fn revoke_family(
             refresh: level,
         };
         // If another request comes first, it writes the same mark.
-        write_stored(store, &key, None, &mark, now + MAX_LIFETIME_MS + DAY).await?;
+        write_stored(store, &key, None, &mark, now + MAX_LIFETIME_MS + DAY_MS).await?;
     }
     Ok(())
 }

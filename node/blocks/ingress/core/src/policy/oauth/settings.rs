@@ -1,7 +1,7 @@
 //! The elements of an `OAuthV2` policy that issues tokens or codes.
 
 use super::profile::TokenAttribute;
-use super::records::{DAY, MAX_LIFETIME_MS, MINUTE};
+use super::records::{DAY_MS, MAX_LIFETIME_MS, MINUTE_MS};
 use super::refusal::{GrantRefusal, RefusalForm};
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
@@ -76,7 +76,7 @@ pub struct TokenLifetime {
 impl TokenLifetime {
     fn parse(
         element: Option<&XmlElement>,
-        error: &'static str,
+        error_code: &'static str,
         compiler: &mut BundleCompiler<'_>,
     ) -> Self {
         let Some(element) = element else {
@@ -92,7 +92,7 @@ impl TokenLifetime {
                 "line {}: <{}> must be a positive number or -1",
                 element.line, element.name
             );
-            compiler.problems.error_with_code(error, text);
+            compiler.problems.error_with_code(error_code, text);
         }
 
         let reference = element.attribute("ref").filter(|name| !name.is_empty());
@@ -242,15 +242,15 @@ impl IssueSettings {
     }
 
     pub fn access_lifetime_ms(&self, state: &FlowState) -> i64 {
-        self.lifetime.read(state).unwrap_or(30 * MINUTE)
+        self.lifetime.read(state).unwrap_or(30 * MINUTE_MS)
     }
 
     pub fn code_lifetime_ms(&self, state: &FlowState) -> i64 {
-        self.lifetime.read(state).unwrap_or(10 * MINUTE)
+        self.lifetime.read(state).unwrap_or(10 * MINUTE_MS)
     }
 
     pub fn refresh_lifetime_ms(&self, state: &FlowState) -> i64 {
-        self.refresh_lifetime.read(state).unwrap_or(30 * DAY)
+        self.refresh_lifetime.read(state).unwrap_or(30 * DAY_MS)
     }
 }
 

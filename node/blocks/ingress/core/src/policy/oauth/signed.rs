@@ -136,12 +136,12 @@ impl AccessTokenKey {
             .map_err(jwt_fault)?;
 
         // The same key may sign other JWTs, such as ID tokens.
-        let kind = token
+        let token_type = token
             .header
             .get("typ")
             .and_then(Value::as_str)
             .unwrap_or_default();
-        if !kind
+        if !token_type
             .trim_start_matches("application/")
             .eq_ignore_ascii_case(TOKEN_TYPE)
         {
@@ -159,20 +159,22 @@ impl AccessTokenKey {
                 .and_then(Value::as_str)
                 .map(str::to_owned)
         };
-        let time = |name: &str| {
+        let time_claim_ms = |name: &str| {
             token
                 .claims
                 .get(name)
                 .and_then(Value::as_f64)
-                .map(|time| (time * 1_000.0) as i64)
+                .map(|time_claim_ms| (time_claim_ms * 1_000.0) as i64)
         };
 
-        if time("nbf").is_some_and(|not_before| not_before > state.clock.now()) {
+        if time_claim_ms("nbf").is_some_and(|not_before| not_before > state.clock.now()) {
             return Err(jwt_fault(JwtError::TokenNotYetValid));
         }
-        let (Some(client_id), Some(issued_at), Some(expires_at)) =
-            (text("client_id"), time("iat"), time("exp"))
-        else {
+        let (Some(client_id), Some(issued_at), Some(expires_at)) = (
+            text("client_id"),
+            time_claim_ms("iat"),
+            time_claim_ms("exp"),
+        ) else {
             let text = "The token needs the claims client_id, iat and exp";
             return Err(oauth_fault(
                 StatusCode::UNAUTHORIZED,

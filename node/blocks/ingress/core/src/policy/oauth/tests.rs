@@ -572,7 +572,7 @@ fn an_app_cannot_fill_the_store() {
     let share = code.storage_quota_request(0);
     assert!(
         site.ingress
-            .count(QuotaRequest {
+            .count_quota(QuotaRequest {
                 weight: share.allowed,
                 ..share
             })

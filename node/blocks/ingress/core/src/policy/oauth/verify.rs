@@ -68,7 +68,7 @@ impl TokenVerifier {
         let token = self
             .read_token(state)
             .map_err(|fault| with_challenge(fault, "Bearer"))?;
-        state.hide(&token);
+        state.mask_in_trace(&token);
 
         let record = self.load_record(&token, state, outside).await;
         let result = record.and_then(|record| self.admit(step, &token, &record, state, outside));
@@ -207,7 +207,7 @@ fn with_challenge(fault: FlowFault, challenge: &'static str) -> FlowFault {
         return fault;
     }
 
-    let mut response = fault.message();
+    let mut response = fault.to_response();
     response
         .headers
         .insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));

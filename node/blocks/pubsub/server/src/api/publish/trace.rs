@@ -36,7 +36,7 @@ pub(super) fn event_trace(head: &Parts, is_running: impl Fn(u128) -> bool) -> (S
             is_sampled,
         } = context;
         let span = if !is_sampled && is_running(trace) {
-            context.turn(rand::random()).span
+            context.child_for_turn(rand::random()).span
         } else {
             span
         };

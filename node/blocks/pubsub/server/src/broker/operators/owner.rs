@@ -419,18 +419,18 @@ async fn change_shard(log: &ShardLog, edit: &TopicEdit) -> Result<u64, OwnerErro
 
 /// Gives parked events back to their group, and returns how many.
 ///
-/// An event that is parked again gets a position from `next` on, so the loop terminates.
+/// An event that is parked again gets a position from `shard_end` on, so the loop terminates.
 async fn redeliver(
     log: &ShardLog,
     group: &str,
     event: Option<EventAddress>,
-    next: u64,
+    shard_end: u64,
 ) -> Result<u64, OwnerError> {
     let mut count = 0;
     let mut from = 0;
     loop {
         let mut positions = parked_positions(log, group, event, from).await?;
-        positions.retain(|position| (from..next).contains(position));
+        positions.retain(|position| (from..shard_end).contains(position));
         let Some(last) = positions.last() else {
             return Ok(count);
         };

@@ -197,11 +197,11 @@ fn a_list_that_is_over_its_budget_is_refused_and_not_shortened() {
             send(&mut registry, &line, &Value::Null).status,
             StatusCode::OK
         );
-        registry.steps = Some(steps);
+        registry.budget_steps = Some(steps);
         assert_eq!(
             send(&mut registry, &line, &Value::Null).status,
             StatusCode::PAYLOAD_TOO_LARGE
         );
-        registry.steps = None;
+        registry.budget_steps = None;
     }
 }

@@ -50,8 +50,8 @@ fn a_wait_ends_with_a_change_that_has_the_labels() {
         let changes = registry.run(&request(line, &body)).1;
         assert!(!changes.is_empty(), "{line}");
         (
-            changes.iter().any(|change| app.ends(change)),
-            changes.iter().any(|change| exact.ends(change)),
+            changes.iter().any(|change| app.is_ended_by(change)),
+            changes.iter().any(|change| exact.is_ended_by(change)),
         )
     };
     let new = |labels: Value| json!({"key": "b", "labels": labels});

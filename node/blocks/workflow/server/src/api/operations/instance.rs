@@ -46,8 +46,8 @@ pub struct CalledWorkflow<'a> {
 impl<'a> CalledWorkflow<'a> {
     /// Addresses the instance `id` of `app`, which defaults to the node's app.
     pub fn new(api: &'a WorkflowApi, app: Option<&str>, id: &str) -> Result<Self, ApiError> {
-        let own_app = api.node.config.app_id.as_str();
-        let app = app.filter(|app| !app.is_empty()).unwrap_or(own_app);
+        let node_app = api.node.config.app_id.as_str();
+        let app = app.filter(|app| !app.is_empty()).unwrap_or(node_app);
         if id.is_empty() {
             return Err(ApiError::new(
                 ApiCode::InstanceIdMissing,
@@ -57,7 +57,7 @@ impl<'a> CalledWorkflow<'a> {
 
         let key = InstanceKey::new(api.node.config.namespace.as_str(), app, id);
         key.check().map_err(ApiError::bad_request)?;
-        if app != own_app && !is_plain_name(app) {
+        if app != node_app && !is_plain_name(app) {
             let rule = "only alphanumeric, dash and underscore characters are allowed";
             let message = format!("workflow app ID '{app}' is invalid: {rule}");
             return Err(ApiError::new(ApiCode::WorkflowAppIdInvalid, message));
@@ -279,7 +279,7 @@ impl<'a> CalledWorkflow<'a> {
     ) -> impl Future<Output = Result<T, WorkflowCallError>> {
         self.api
             .operation_counts
-            .count(operation, Box::pin(work))
+            .measure(operation, Box::pin(work))
             .err_into()
     }
 }
@@ -360,7 +360,9 @@ fn begin_trace(request: &mut CreateInstanceRequest, headers: &HeaderMap) -> Opti
 
     // The span gets a mark of its own: an actor that starts an instance does not wait for its
     // activities.
-    let context = parent.is_sampled.then(|| parent.turn(rand::random()))?;
+    let context = parent
+        .is_sampled
+        .then(|| parent.child_for_turn(rand::random()))?;
     request.parent_trace_context = Some(TraceContext {
         trace_parent: context.to_header().to_str().ok()?.to_owned(),
         trace_state: state.filter(|state| state.len() <= MAX_TRACE_STATE),

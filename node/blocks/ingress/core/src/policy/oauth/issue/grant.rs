@@ -130,7 +130,7 @@ impl<O: Outside> GrantRequest<'_, O> {
         let token = self.generate_access_token(&mut record)?;
         self.store(&token, &record).await?;
 
-        let fields = self.publish(&record, vec![field("access_token", &token)]);
+        let fields = self.set_token_variables(&record, vec![field("access_token", &token)]);
         let names = ["access_token", "token_type", "expires_in", "scope"];
         let parameters: Vec<_> = fields
             .iter()
@@ -171,25 +171,28 @@ impl<O: Outside> GrantRequest<'_, O> {
         if grant != OAuthGrant::ClientCredentials {
             let refresh_token =
                 self.external_or_random_token(self.settings.external_refresh.as_ref());
-            let reuses = self.settings.reuses_refresh_token;
+            let policy_reuses_token = self.settings.reuses_refresh_token;
             let reused = to_spend.take_if(|old| {
-                grant == OAuthGrant::Refresh && (reuses || old.text == refresh_token)
+                grant == OAuthGrant::Refresh && (policy_reuses_token || old.text == refresh_token)
             });
             let is_reused = reused.is_some();
             let refresh_token = reused.map_or(refresh_token, |old| old.text);
 
-            let key = OAuthTokenKind::Refresh.key(&refresh_token);
-            let mut refresh = record.clone();
-            refresh.partner = Some(record.as_partner(&OAuthTokenKind::Access.key(&token)));
+            let refresh_key = OAuthTokenKind::Refresh.key(&refresh_token);
+            let mut refresh_record = record.clone();
+            refresh_record.partner = Some(record.as_partner(&OAuthTokenKind::Access.key(&token)));
             if is_reused {
-                refresh = self.reuse_refresh_token(&key, &refresh).await?;
+                refresh_record = self
+                    .reuse_refresh_token(&refresh_key, &refresh_record)
+                    .await?;
             } else {
-                refresh.kind = OAuthTokenKind::Refresh;
-                refresh.expires_at = self.now + self.settings.refresh_lifetime_ms(self.state);
-                self.store(&refresh_token, &refresh).await?;
+                refresh_record.kind = OAuthTokenKind::Refresh;
+                refresh_record.expires_at =
+                    self.now + self.settings.refresh_lifetime_ms(self.state);
+                self.store(&refresh_token, &refresh_record).await?;
             }
 
-            record.partner = Some(refresh.as_partner(&key));
+            record.partner = Some(refresh_record.as_partner(&refresh_key));
             token_fields.push(field("refresh_token", refresh_token));
         }
 
@@ -198,7 +201,7 @@ impl<O: Outside> GrantRequest<'_, O> {
             self.spend(to_spend, &record).await?;
         }
 
-        let fields = self.publish(&record, token_fields);
+        let fields = self.set_token_variables(&record, token_fields);
         Ok(self.token_response(&record, fields))
     }
 
@@ -282,7 +285,7 @@ impl<O: Outside> GrantRequest<'_, O> {
         }
 
         if let Some(verifier) = &verifier {
-            self.state.hide(verifier);
+            self.state.mask_in_trace(verifier);
         }
         let is_proven = match (binding.challenge, verifier) {
             (Some(challenge), Some(verifier)) => digest(&verifier) == challenge,
@@ -317,7 +320,7 @@ impl<O: Outside> GrantRequest<'_, O> {
         kind: OAuthTokenKind,
         text: String,
     ) -> Result<ExchangedGrant, GrantRefusal> {
-        self.state.hide(&text);
+        self.state.mask_in_trace(&text);
         let stored =
             read_stored::<TokenRecord>(self.outside, &kind.key(&text), TokenFreshness::Latest)
                 .await?;
@@ -482,7 +485,7 @@ impl<O: Outside> GrantRequest<'_, O> {
             return Ok(self.external_or_random_token(self.settings.external_access.as_ref()));
         };
         let token = key.sign(record, self.state)?;
-        self.state.hide(&token);
+        self.state.mask_in_trace(&token);
         Ok(token)
     }
 
@@ -490,7 +493,7 @@ impl<O: Outside> GrantRequest<'_, O> {
     fn external_or_random_token(&self, external: Option<&OAuthParameter>) -> String {
         let external = external.and_then(|parameter| parameter.read(self.state));
         let text = external.unwrap_or_else(|| random_text(&*self.state.clock));
-        self.state.hide(&text);
+        self.state.mask_in_trace(&text);
         text
     }
 
@@ -502,7 +505,7 @@ impl<O: Outside> GrantRequest<'_, O> {
 
         if !self
             .outside
-            .count(record.storage_quota_request(self.now))
+            .count_quota(record.storage_quota_request(self.now))
             .await
             .is_allowed
         {
@@ -576,12 +579,13 @@ impl<O: Outside> GrantRequest<'_, O> {
             ..TokenRecord::default()
         };
 
-        let is_first = write_record(self.outside, &kind.key(&text), Some(revision), &used).await?;
-        if !is_first {
+        let is_first_use =
+            write_record(self.outside, &kind.key(&text), Some(revision), &used).await?;
+        if !is_first_use {
             self.refuse_replay(&self.load_grant(kind, text).await?.record)
                 .await?;
         }
-        if is_first {
+        if is_first_use {
             Ok(())
         } else {
             Err(invalid_grant(kind))
@@ -590,7 +594,11 @@ impl<O: Outside> GrantRequest<'_, O> {
 
     /// Sets the variables of an access token, and returns its fields. `token_fields` holds the
     /// tokens themselves.
-    fn publish(&mut self, record: &TokenRecord, token_fields: OAuthFields) -> OAuthFields {
+    fn set_token_variables(
+        &mut self,
+        record: &TokenRecord,
+        token_fields: OAuthFields,
+    ) -> OAuthFields {
         let mut fields = standard_fields(record, Some(self.client), self.state);
         fields.extend(token_fields);
         for (name, value) in &mut fields {

@@ -33,7 +33,7 @@ impl FoundToken {
         outside: &impl Outside,
     ) -> Result<Self, FlowFault> {
         let text = token.read(state);
-        state.hide(&text);
+        state.mask_in_trace(&text);
         let found =
             read_stored::<TokenRecord>(outside, &kind.key(&text), TokenFreshness::Latest).await?;
         let (record, _) = found.ok_or_else(|| unknown_token_fault(kind))?;
@@ -101,7 +101,7 @@ impl FoundToken {
     }
 
     /// Sets the flow variables that describe the token.
-    pub(super) fn publish(&self, step: &str, state: &mut FlowState, outside: &impl Outside) {
+    pub(super) fn set_variables(&self, step: &str, state: &mut FlowState, outside: &impl Outside) {
         let record = &self.record;
         let client = outside.directory().find(&record.client_id);
         let status = match (self.is_revoked, record.expires_at <= state.clock.now()) {
