@@ -37,8 +37,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut config = prost_build::Config::new();
     config.bytes(["."]);
     config.enable_type_names();
-    // Few turns bring an event or a key, and it would make every forwarded request larger in
-    // memory.
+    // Few turns bring an event or a key, and inline they would make every forwarded request larger
+    // in memory.
     config.boxed(".callboard.calls.v1.Turn.event");
     config.boxed(".callboard.calls.v1.Turn.key");
     // Tags are stored, and the same tags must give the same bytes.
@@ -47,7 +47,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Generates the source of the `NESTING` table in `src/fields.rs`.
+/// Generates the source of the `NESTING` table in `src/fields.rs`: for each message type, which of
+/// its fields are messages, and of which type.
 fn nesting_table(descriptors: &FileDescriptorSet) -> String {
     let mut messages = BTreeMap::new();
     let mut scopes: Vec<_> = descriptors

@@ -3,6 +3,13 @@
 //! The listeners are bound first. Early connections wait in the kernel's queue until the node's
 //! partitions are open. The node never waits for the app, because some SDKs open the app's port
 //! only when the node responds.
+//!
+//! - Start: `sources` finds the resource files; `store_node`, `servers`, `ingress`, `engine_ports`
+//!   and `telemetry` start what they name; `registered` enters the node in the service registry.
+//! - Readiness: `ready` waits for the node's and `announcer` tells the user; `readiness` gossips
+//!   the app's.
+//! - Checks and warnings: `app_port`, `exposure` and `redis_warning`.
+//! - Shutdown: `stop`.
 
 pub mod announcer;
 mod app_port;
@@ -185,7 +192,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     drop(single_holder);
     stop_tasks_and_storage(&node).await;
 
-    // The next process waits for the data directory, and must find both free.
+    // The next process waits only for the data directory, so the app's directory is released first.
     drop(app_dir);
     drop(data);
     announcer.print_stopped();
@@ -280,7 +287,13 @@ async fn join_unless_stopped<T>(
     process: &ProcessContext,
 ) -> anyhow::Result<Option<T>> {
     let member = warn_when_late("the store and the cluster", member);
-    let blocker = shared.map_or_else(|| watch::channel(None).1, SharedStore::trouble);
+    let blocker = match shared {
+        Some(shared) => shared.trouble(),
+        None => {
+            let (_, never_blocked) = watch::channel(None);
+            never_blocked
+        }
+    };
     let member = startup_responder::respond_until(
         member,
         SLOW_START_THRESHOLD,
@@ -314,10 +327,10 @@ async fn wait_for_shutdown(node: &NodeContext) -> u8 {
     // As in Dapr, a blocked shutdown lets the app publish, but gives it no more events.
     node.blocks.pubsub.subscriber.drain();
 
-    // After `leave`, this node's app may run no more turns for other nodes. Until it stops, their
-    // calls would wait.
+    // After `leave`, this node's app may run no more turns for other nodes, whose calls would wait
+    // until it stops. So such a node does not block its shutdown.
     let can_serve = node.config.app.is_none() || !node.cluster.remaining().left;
-    if let Some(block) = node.config.shutdown.block.filter(|_| can_serve) {
+    if can_serve && let Some(block) = node.config.shutdown.block {
         tracing::info!(
             ?block,
             "shutdown is blocked; APIs keep working until then, or until the app is unhealthy"

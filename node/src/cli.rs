@@ -5,6 +5,14 @@
 //! an exit code. All settings are checked here, so the node itself never rejects a flag. Exit
 //! codes: 0 for an orderly end, 1 for a failure or a forced end, 2 for a wrong command line (with
 //! `--check` also for wrong files), otherwise the app's exit code.
+//!
+//! - Parsing: `command` and `flags`.
+//! - Settings: `resolve` builds them with `flag_reader`, `app_id`, `home` and the `*_flags`
+//!   modules; `startup` takes the directory and the ports.
+//! - Help and errors: `help`, `command_groups`, `markdown`, `report` and `usage_errors`.
+//! - The log: `logging`, `dapr_lines` (Dapr's format), and `log_plan` and `logs` (the files of
+//!   `run -f`).
+//! - Other commands: `check`, `wait`, `run_file` (several apps at once) and `kubernetes`.
 
 mod app_id;
 mod backup_flags;
@@ -163,7 +171,9 @@ fn run_until_signal(
         ProgramName::Callboard,
         None,
     );
-    defaults.map(|launch| logging::init(&launch.log)).ok();
+    if let Ok(launch) = defaults {
+        let _ = logging::init(&launch.log);
+    }
 
     build_runtime()?.block_on(async {
         let _signals = signals::watch(shutdown)?;
@@ -190,7 +200,7 @@ fn run_node_command(
     if !run.flags.has("check") {
         signals::exit_while_starting()?;
     }
-    // A check sends nothing.
+    // A check sends nothing, so it does not ask Kubernetes for the zone.
     if run.flags.has(kubernetes::zone::FLAG) && !run.flags.has("check") {
         let zone = build_runtime()?.block_on(kubernetes::zone::find(&run.flags, env))?;
         run.flags.set("zone", zone);
@@ -251,7 +261,9 @@ fn serve(start: NodeStart, program: ProgramName, log: &logging::LogSettings) -> 
             () = shutdown.forced.cancelled() => {
                 // After an orderly end, dropping the node removes the temporary directory. Here
                 // nothing is dropped.
-                temporary.as_deref().map(std::fs::remove_dir_all);
+                if let Some(directory) = &temporary {
+                    let _ = std::fs::remove_dir_all(directory);
+                }
                 exit_process(1)
             }
             result = crate::boot::run(start, shutdown.clone()) => result,
@@ -273,11 +285,12 @@ fn serve(start: NodeStart, program: ProgramName, log: &logging::LogSettings) -> 
 fn restart_process() -> anyhow::Error {
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_else(|| "callboard".into());
-    // An upgrade may have replaced the file.
+    // An upgrade may have replaced the file, in which case its path no longer exists.
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let program = program.unwrap_or_else(this_binary);
 
-    // The next process must know the limit for its app, too.
+    // Restore the original limit on open files, because the next process must pass it on to its
+    // app.
     if let Some(files) = descriptors::inherited_limit() {
         descriptors::set_soft_limit(files);
     }

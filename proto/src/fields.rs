@@ -1,5 +1,6 @@
-//! Counts the fields of a message without decoding it. A field of two bytes can become a struct of
-//! two hundred.
+//! Counts the fields of a protobuf message without decoding it, so that a caller can limit what
+//! decoding will cost. The size does not show that: a field of two bytes can become a struct of two
+//! hundred.
 //!
 //! Source: "Encoding" in the documentation of Protocol Buffers.
 
@@ -17,14 +18,20 @@ const NESTING: &[(&str, NestedFields)] = include!(concat!(env!("OUT_DIR"), "/nes
 /// `name` is the full name of its type. A string or a value of bytes is one field. The count ends
 /// at an error, as the decoder does.
 pub fn count_fields(name: &str, mut encoded: &[u8], limit: u64) -> u64 {
+    let nested_fields = |row: usize| {
+        let (_name, fields) = NESTING[row];
+        fields
+    };
     let root = NESTING
         .binary_search_by_key(&name, |(name, _)| name)
-        .map_or(&[][..], |row| NESTING[row].1);
+        .map_or(&[][..], nested_fields);
 
     // The messages around the next field, each with the number of bytes that follow it.
     let mut enclosing = vec![(root, 0)];
     let mut count = 0;
-    while let Some(&(nested, following)) = enclosing.last().filter(|_| count < limit) {
+    while count < limit
+        && let Some(&(nested, following)) = enclosing.last()
+    {
         if encoded.len() <= following {
             enclosing.pop();
             continue;
@@ -39,12 +46,13 @@ pub fn count_fields(name: &str, mut encoded: &[u8], limit: u64) -> u64 {
             .iter()
             .find(|(field_number, _)| *field_number == number);
         if let Some((_, row)) = message {
-            // The decoder reads the entry of a map with every wire type.
+            // The wire type is not checked, because the decoder reads the entry of a map as a
+            // message whatever its wire type says.
             let Ok(length) = decode_varint(&mut encoded) else {
                 break;
             };
             enclosing.push((
-                NESTING[*row].1,
+                nested_fields(*row),
                 encoded.len().saturating_sub(length as usize),
             ));
         } else if skip_field(wire_type, number, &mut encoded, DecodeContext::default()).is_err() {

@@ -5,6 +5,10 @@
 //! strict: a message without a field that it needs is [`Error::Corrupt`]; no default takes its
 //! place. Encoding cannot fail.
 //!
+//! `log` converts Raft's own records. `command`, `topic` and `row` convert a partition's commands
+//! and rows, `meta` and `registry` those of the other two groups. `peer` has the Raft messages
+//! between nodes, and `follow` the updates for nodes without a meta replica.
+//!
 //! Golden tests hold the bytes of every record.
 
 use bytes::Bytes;
@@ -30,6 +34,7 @@ pub mod wire_test;
 /// A stored message. Only this type knows that it is protobuf.
 struct RecordBody<M>(M);
 
+/// Implements `Stored` for protobuf messages. The text names the record in errors.
 macro_rules! records {
     ($module:ident { $($message:ident: $name:literal,)* }) => {$(
         impl VersionedRecord for RecordBody<$module::$message> {

@@ -24,7 +24,8 @@ pub enum StartError {
     /// and could vote again.
     #[error("this node's replicas are quarantined: {0}")]
     Quarantined(String),
-    /// A log ends before its mark, and no other voter of its group can supply the missing entries.
+    /// A log ends earlier than the file of marks has recorded, and no other voter of its group can
+    /// supply the missing entries.
     #[error("the log of {group} has lost its end: it had entries up to {had}")]
     LostEnd {
         /// The group that failed to start.
@@ -251,7 +252,8 @@ impl FeedError {
     }
 }
 
-/// The claimed epoch is over: another term, a transfer, a later claim, or a lease that ran out.
+/// The claimed epoch is over: a new term, a leadership transfer, a later claim, or a lease that ran
+/// out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the ownership of {partition} at {epoch} is over")]
 pub struct NotOwner {

@@ -62,8 +62,9 @@
 //!   (`vote_promise.rs`, checked in `group/server.rs` and `network/client.rs`).
 //! - No response to an append counts for the lease as the response to a later one
 //!   (`network/pipeline.rs`, `on_success`).
-//! - A replica whose log has less than its mark votes only for nodes that have those entries; an
-//!   only voter does not start (`log/marked_log.rs`, `check_end` in `group/replica.rs`).
+//! - A replica whose log has less than its mark (the log's end, recorded in a separate file) votes
+//!   only for nodes that have those entries; an only voter does not start (`log/marked_log.rs`,
+//!   `check_end` in `group/replica.rs`).
 //! - A replica accepts nothing from a leader that lacks committed entries (`group/replica.rs`,
 //!   `may_follow`).
 //! - A log is purged only up to what the state has on disk (`group/flusher.rs`).

@@ -7,7 +7,7 @@
 //! | `partition_tables`, `registry_tables` | map the state machines to keys and records |
 //! | `group_state`, `row_prefixes` | track a replica's progress and key prefixes |
 //! | `reader`, `range_view` | read a partition's rows |
-//! | `skipped_writes` | tracks the keys that may be stale on a witness |
+//! | `skipped_writes` | tracks the keys that may be stale on a replica with corrupt rows |
 //! | `large_places` | finds the actors, buckets and shards that use the most disk |
 //! | `fork`, `shared_rows` | split a partition without copying its rows |
 //! | `snapshot` | exports and installs a group's state |

@@ -120,8 +120,8 @@ pub enum ProposalResponse {
     Registry(RegistryResponse),
 }
 
-/// Sends a response back and releases the proposal's permit. The permit is held until the entry has
-/// an outcome, even if the caller has stopped waiting.
+/// Sends a response back and releases the permit that counts the proposal as in flight. The permit
+/// is held until the entry has an outcome, even if the caller has stopped waiting.
 pub struct ProposalReply<T> {
     response: oneshot::Sender<T>,
     permit: OwnedSemaphorePermit,

@@ -1,14 +1,14 @@
-//! The promise not to vote, which backs the leader's lease in a quiescent group
-//! ([`crate::group::quiescence`]). Pure code.
+//! The promise not to vote, which backs the leader's lease in an idle group. Such a group has only
+//! *coalesced* heartbeats, which it shares with other groups ([`crate::group::quiescence`]).
 //!
 //! A replica that acknowledges a heartbeat promises to help no candidate win during the lease, not
 //! even itself. openraft keeps that promise for the heartbeats that it sees. It does not see
 //! coalesced heartbeats, so this file keeps it for them. Each request for a vote passes
-//! [`VotePromise::try_admit_vote`] before openraft gets it, or before it leaves the node. So whichever
-//! comes first, the request or the heartbeat, the other one is refused.
+//! [`VotePromise::try_admit_vote`] before openraft gets it, or before it leaves the node. So
+//! whichever comes first, the request or the heartbeat, the other one is refused.
 //!
-//! A restart loses the promise. The replica is then bound to its former leader instead
-//! ([`crate::group::replica`]).
+//! A restart loses the promise. For one lease, the replica then votes only for its former leader
+//! instead ([`crate::group::replica`]).
 //!
 //! Source: Ongaro's thesis, sections 4.2.3 and 6.4.1.
 
@@ -36,8 +36,9 @@ impl VotePromise {
         is_current
     }
 
-    /// Whether the replica may take part in the election of `term`. A leader that transfers its
-    /// leadership has ended its lease before, so that election needs no wait.
+    /// Returns whether the replica may take part in the election of `term`, and if so records that
+    /// it may have voted. A leader that transfers its leadership has ended its lease before, so
+    /// that election needs no wait.
     pub fn try_admit_vote(&mut self, term: u64, is_transfer: bool, now: Instant) -> bool {
         let admits = is_transfer || !self.holds(now);
         if admits {
@@ -57,7 +58,7 @@ impl VotePromise {
         self.held_within(Duration::ZERO, now)
     }
 
-    /// Whether a promise is in force, or has ended less than `time` before `now`.
+    /// Whether a promise is in force, or has expired less than `time` before `now`.
     pub fn held_within(&self, time: Duration, now: Instant) -> bool {
         self.until.is_some_and(|until| now < until + time)
     }

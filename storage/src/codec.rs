@@ -38,7 +38,8 @@ pub trait VersionedRecord: Sized {
     /// Converts a record of the previous version.
     fn migrate(previous: Self::Previous) -> Self;
 
-    /// Reads a body of `version`, which is this version or an older one.
+    /// Reads a body of `version`, which is this version or an older one. `newest` is the version at
+    /// the head of the chain, for the error message.
     #[doc(hidden)]
     fn decode_version(version: u8, body: &[u8], newest: u8) -> Result<Self, Error> {
         if version == Self::VERSION {
@@ -103,7 +104,8 @@ fn unknown_version(what: &'static str, version: u8, newest: u8) -> Error {
     }
 }
 
-/// Replaces the name in an error from the end of the chain by that of the requested record.
+/// Replaces the name in an error, which may come from an older type of the chain, by that of the
+/// requested record.
 fn with_record_name(what: &'static str, error: Error) -> Error {
     match error {
         Error::Corrupt { why, .. } => Error::Corrupt { what, why },

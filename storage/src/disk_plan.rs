@@ -2,7 +2,9 @@
 //!
 //! RocksDB needs space to free space: a compaction writes its new files before it removes the old
 //! ones. With RocksDB's default sizes, one compaction can be larger than a small disk. So the write
-//! buffers and levels shrink with the disk, and the reserve is calculated from the same numbers.
+//! buffers and levels shrink with the disk, and the *reserve*, the space that must stay free, is
+//! calculated from the same numbers. The *ballast* is a file that only occupies space, so that the
+//! node can free it when the disk is full.
 //!
 //! | disk | write buffer | compaction | reserve | ballast | kept log |
 //! |---|---|---|---|---|---|

@@ -6,6 +6,9 @@
 //! `keyspace` and `codec` define them. There are no transactions across the two stores, because the
 //! log is replayed instead. There are no iterators that outlive a call: each scan has a limit, and
 //! the caller requests the next page.
+//!
+//! All replicas of a node share the state store. A replica's keys begin with a number, its *row
+//! prefix*.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,11 +23,11 @@ use crate::{CompactionSpace, Error};
 /// The clock of a replica's log, and the rows for which it counts. See [`StateDb::set_clocks`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaClock {
-    /// The prefix of its values.
+    /// The row prefix of the replica's state values.
     pub row_prefix: u64,
     /// The range of the replica's actors under that prefix, or `None` for all of them.
     pub range: Option<HashRange>,
-    /// The highest proposer clock that it has applied.
+    /// The latest wall-clock time in any command that the replica has applied.
     pub at: Timestamp,
 }
 
@@ -158,7 +161,8 @@ pub trait LogDb: Send + Sync + 'static {
 /// The mark of one group's log. The store does not interpret it.
 pub type MarkWords = [u64; 7];
 
-/// Keeps one small mark for each group, outside the log store. It says how far the log has come.
+/// Keeps one small mark for each group, outside the log store. It says how far the log has come, so
+/// that a log that has lost its end is noticed.
 pub trait MarkDb: Send + Sync + 'static {
     /// Returns all marks. A corrupt one is left out.
     ///
@@ -259,9 +263,9 @@ impl StateBatch {
     }
 }
 
-/// Runs `wait`, which may wait for a stalled write, and gives the other tasks of this thread to
-/// another one meanwhile. It is tokio's function of this name, but for any thread: that one panics
-/// in a runtime with a single thread.
+/// Runs `wait`, which may wait for a stalled write, and moves the other tasks of this thread to a
+/// different thread meanwhile. Unlike tokio's function of this name, it does not panic in a runtime
+/// with a single thread.
 pub fn block_in_place<T>(wait: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(wait),
@@ -469,8 +473,8 @@ pub trait StateDb: StateView + 'static {
     /// [`Error::Io`]: the files could not be written or synced.
     fn flush(&self) -> Result<(), Error>;
 
-    /// Reclaims the disk space of trimmed events, if there are many. Call it after a flush. It may
-    /// block for seconds.
+    /// Reclaims the disk space of pub/sub events that were trimmed from their topics, if there are
+    /// many. Call it after a flush. It may block for seconds.
     fn reclaim(&self) {}
 
     /// Estimates the space that the next compaction needs, like [`LogDb::next_compaction_bytes`].
@@ -546,7 +550,7 @@ pub struct StorePair {
     pub marks: Arc<dyn MarkDb>,
     /// The applied rows of all groups. They are durable after a flush.
     pub state: Arc<dyn StateDb>,
-    /// Whether both stores have the same pairing id. If not, one of them was replaced, and every
-    /// replica of this node is quarantined.
+    /// Whether both stores have the same pairing id, which they get when they are created together.
+    /// If not, one of them was replaced, and every replica of this node is quarantined.
     pub paired: bool,
 }

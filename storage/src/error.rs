@@ -55,8 +55,8 @@ pub enum Error {
         /// What is wrong with it.
         why: String,
     },
-    /// Another version has written a record or a file. The data is intact, and must not be
-    /// replaced.
+    /// A different version of the program has written a record or a file. The data is intact, and
+    /// must not be replaced.
     #[error("unreadable {what}: {why}")]
     Newer {
         /// The kind of record or file.

@@ -4,8 +4,9 @@
 //! Each replica compacts at other times, but the result of a command may depend on which rows are
 //! visible. So a row is removed only if it has been expired for long for every command that this
 //! replica may still apply. Commands since the last flush may be applied again, so the filter uses
-//! the clock that the log had reached at that flush. The wall clock must agree. It protects against
-//! a log with a wrong clock, which the next claim corrects.
+//! the clock that the log had reached at that flush. The row must have expired by the wall clock,
+//! too. That protects against a log whose clock is ahead, which the partition's next owner
+//! corrects.
 //!
 //! See the page "Compaction Filter" of RocksDB's wiki.
 
@@ -21,6 +22,7 @@ const GRACE_MICROS: i64 = 3_600 * 1_000_000;
 
 /// The compaction filter that removes expired state rows.
 pub struct ExpiryFilter {
+    /// The current time, in microseconds since the Unix epoch.
     wall_clock: Arc<AtomicI64>,
     /// The wall clock at the last sweep, or when the store was opened.
     swept_at: AtomicI64,
@@ -38,7 +40,7 @@ impl ExpiryFilter {
     }
 
     /// Whether the caller should pass all rows through the filter. That writes the whole store, so
-    /// it is true only once an hour.
+    /// it is true only once an hour, and then counts the sweep as done.
     pub fn begin_sweep(&self) -> bool {
         let now = self.wall_clock.load(Ordering::Relaxed);
         let is_due =
@@ -67,7 +69,8 @@ impl ExpiryFilter {
         let Ok((row_prefix, actor, _)) = keyspace::parse_actor_state(key) else {
             return false;
         };
-        // The halves of a split share a prefix, and the clock of an idle one stands still.
+        // The halves of a split share a row prefix, and the clock of an idle half stands still. So
+        // only the clocks of replicas whose range has the actor count.
         let has_row = |clock: &&ReplicaClock| {
             clock.row_prefix == row_prefix && clock.range.is_none_or(|range| range.contains(&actor))
         };

@@ -1,5 +1,6 @@
-//! All keys of both stores. `order` defines how the parts of a key become bytes. In short: numbers
-//! sort by value, each text has an end mark, and no separator is used that could be part of a text.
+//! All keys of the log store and the state store. `order` defines how the parts of a key become
+//! bytes. In short: numbers sort by value, each text has an end mark, and no separator is used that
+//! could be part of a text.
 //!
 //! | store, table | key | row |
 //! |---|---|---|
@@ -17,7 +18,7 @@
 //! | | row prefix, 9, table u8, key | a row of the meta group |
 //! | | row prefix, 10, id u128 | the outcome of a command of the registry |
 //! | | row prefix, 11, index u64 | the id of that command, the oldest first |
-//! | | row prefix, 13 | what a restore holds |
+//! | | row prefix, 13 | the hold that a restore has placed on the partition |
 //! | | row prefix, 14, epoch u64, number u64 | an intent: a write that an owner holds in memory |
 //! | | row prefix, 15 and 16 | the splits that the partition comes from; the log id of its last one |
 //! | | 0, 1, group u32 | the row prefixes of a group |
@@ -34,7 +35,8 @@
 //! actor.
 //!
 //! After a split, both halves keep their values and reminders under the same row prefix, and only
-//! their system rows apart.
+//! their system rows get separate prefixes. Rows that no replica uses any more are deleted later,
+//! by a *sweep*.
 //!
 //! A change of any of these bytes changes the disk format. The tests compare the exact bytes.
 
@@ -65,11 +67,13 @@ const OWNERSHIP: u8 = 3;
 const CLOCK: u8 = 4;
 const SNAPSHOT: u8 = 5;
 const COUNTER: u8 = 6;
+/// The last writes of generation 0.
 const LAST_WRITE: u8 = 7;
 const DROPPED_FIRING: u8 = 8;
 const META_ROW: u8 = 9;
 const OUTCOME: u8 = 10;
 const OUTCOME_ORDER: u8 = 11;
+/// The last writes of all later generations.
 const LAST_WRITE_BY_GENERATION: u8 = 12;
 const RESTORE_HOLD: u8 = 13;
 const INTENT: u8 = 14;
@@ -160,7 +164,8 @@ pub fn parse_log_meta(key: &[u8]) -> Result<Option<GroupId>, Error> {
 /// so the two cannot be confused.
 const LOG_NODE_PREFIX: &[u8] = b"\xFF\xFF\xFF\xFFnode/";
 
-/// The key of the pairing id of the two stores. The state store has it under [`state_pairing`].
+/// The key of the pairing id, a random id that shows that the two stores belong together. The state
+/// store has it under [`state_pairing`].
 pub(crate) fn log_pairing() -> Bytes {
     KeyBuilder::new()
         .tail(LOG_NODE_PREFIX)
@@ -227,7 +232,7 @@ pub fn actor_state(row_prefix: u64, actor: &ActorKey, key: &str) -> Bytes {
         .finish()
 }
 
-/// Parses a key built by [`actor_state`].
+/// Parses a key built by [`actor_state`] into row prefix, actor and the key of the value.
 ///
 /// # Errors
 ///
@@ -278,7 +283,7 @@ pub fn reminder(row_prefix: u64, actor: &ActorKey, name: &str) -> Bytes {
         .finish()
 }
 
-/// Parses a key built by [`reminder`].
+/// Parses a key built by [`reminder`] into row prefix, actor and name.
 ///
 /// # Errors
 ///
@@ -341,7 +346,7 @@ pub fn due(row_prefix: u64, due_at: Timestamp, actor: &ActorKey, name: &str) -> 
         .finish()
 }
 
-/// Parses a key built by [`due`].
+/// Parses a key built by [`due`] into row prefix, due time, actor and name.
 ///
 /// # Errors
 ///
@@ -359,13 +364,14 @@ pub fn due_range(row_prefix: u64) -> Range<Bytes> {
 }
 
 /// Returns the actor of a value, a reminder or an entry of the index of due times, and the range of
-/// its rows around this key.
+/// all keys that equal this one up to and including the actor.
 ///
 /// # Errors
 ///
 /// [`Error::Corrupt`]: the key is none of these.
 pub fn parse_actor_rows(table: StateTable, key: &[u8]) -> Result<(ActorKey, Range<Bytes>), Error> {
     let mut parts = KeyParser::new("key of an actor's row", key);
+    // Skip the row prefix, and in the reminder table also the tag and any due time.
     parts.u64()?;
     if table == StateTable::Reminder && parts.u8()? == DUE {
         parts.time()?;
@@ -393,7 +399,7 @@ pub fn ownership(row_prefix: u64) -> Bytes {
     under_prefix(row_prefix).u8(OWNERSHIP).finish()
 }
 
-/// The key of the highest proposer clock seen.
+/// The key of the log's clock: the latest time that a proposer has put into an entry.
 pub fn clock(row_prefix: u64) -> Bytes {
     under_prefix(row_prefix).u8(CLOCK).finish()
 }
@@ -436,8 +442,10 @@ pub fn counter(row_prefix: u64, counter: RowCounter) -> Bytes {
     under_prefix(row_prefix).u8(COUNTER).u8(counter).finish()
 }
 
-/// The key of an actor's last write in a generation. A repeated write gets the outcome that is
-/// stored there.
+/// The key of an actor's last write. A repeated write gets the outcome that is stored there.
+///
+/// A generation is a fixed span of log indexes. It is part of the key so that old records can be
+/// deleted as one range.
 pub fn last_write(row_prefix: u64, generation: u64, actor: &ActorKey) -> Bytes {
     match generation {
         0 => under_prefix(row_prefix)
@@ -484,7 +492,7 @@ pub fn intent(row_prefix: u64, epoch: u64, number: u64) -> Bytes {
         .finish()
 }
 
-/// Parses a key built by [`intent`].
+/// Parses a key built by [`intent`] into row prefix, epoch and number.
 ///
 /// # Errors
 ///
@@ -506,7 +514,7 @@ pub fn meta_row(row_prefix: u64, table: u8, row: &[u8]) -> Bytes {
         .finish()
 }
 
-/// Parses a key built by [`meta_row`].
+/// Parses a key built by [`meta_row`] into row prefix, table and row.
 ///
 /// # Errors
 ///

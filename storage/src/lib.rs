@@ -12,9 +12,13 @@
 //! same guarantees. [`keyspace`] builds all keys, and [`codec`] adds a version byte to all values.
 //! [`DiskPlan`] says how much of a disk the stores need.
 //!
-//! Under load the log writer waits for a few sync times, to gather writes of several groups
-//! (`writer/gather.rs`). A single writer never waits. The write-ahead log has zeros after its end,
-//! so that a sync need not store a new length of the file (`rocks/preallocation.rs`).
+//! `engine` has the traits, which `rocks` and `memory` implement. `expiry` decides which expired
+//! rows a compaction drops.
+//!
+//! Under load the log writer waits for a few times the duration of a sync, to gather writes of
+//! several groups (`writer/gather.rs`). A single writer never waits. The write-ahead log has zeros
+//! after its end, so that a sync need not store a new length of the file
+//! (`rocks/preallocation.rs`).
 //!
 //! # Terms
 //!
@@ -23,10 +27,10 @@
 //!
 //! # On disk
 //!
-//! `<data dir>/store/{log,state}` are two RocksDB instances with one pairing id, `store/FORMAT` is
-//! their version, `store/MARKS` says how far each log has come. `node/platform/os/src/data_dir.rs`
-//! lists the other files. Keys are built in `keyspace.rs` alone; records have a version byte, and
-//! golden tests hold their bytes.
+//! `<data dir>/store/{log,state}` are two RocksDB instances. A common *pairing id* shows that they
+//! belong together. `store/FORMAT` is their version, and `store/MARKS` says how far each log has
+//! come. `node/platform/os/src/data_dir.rs` lists the other files. Keys are built in `keyspace.rs`
+//! alone; records have a version byte, and golden tests hold their bytes.
 //!
 //! # Guarantees
 //!

@@ -7,10 +7,11 @@
 //! of the log is durable at once. [`MemoryDisk::hold_commits`] delays commits, so that a test can
 //! crash between submission and commit. A [`CommitFault`] makes a chosen commit fail.
 //! [`MemoryDisk::kill`] differs from a crash only in that it keeps the marks that were not synced.
+//! A mark is a small record outside the log store that says how far a group's log has come.
 //!
-//! By default the state store is predictable: each read hits, and only a flush makes a write
-//! durable. RocksDB is not. [`MemoryDisk::randomize`] adds the outcomes of a healthy RocksDB, and
-//! [`MemoryDisk::set_fault`] those of a failing disk.
+//! By default the state store is predictable: each read hits the cache, and only a flush makes a
+//! write durable. RocksDB is not. [`MemoryDisk::randomize`] adds the outcomes of a healthy RocksDB,
+//! and [`MemoryDisk::set_fault`] those of a failing disk.
 //!
 //! This engine has no memory limit, no write stalls, and no partly written batches. A stall changes
 //! no result. Batches of RocksDB are atomic, and the tests of `rocks` check that.
@@ -114,7 +115,8 @@ impl MemoryDisk {
     /// Opens the stores. They are valid until the next crash.
     pub fn open(&self) -> StorePair {
         let crashes = self.disk.data.lock().crashes;
-        // This engine has no wall clock, so only the clocks of the logs keep an expired row.
+        // This engine has no wall clock. With the latest possible time in its place, the clocks of
+        // the logs alone decide when an expired row may be removed.
         let expiry = ExpiryFilter::new(Arc::new(AtomicI64::new(i64::MAX)));
         let stores = Arc::new(MemoryStores {
             disk: self.disk.clone(),
@@ -164,13 +166,13 @@ impl MemoryDisk {
         LogCheckpoint(self.disk.data.lock().log.clone())
     }
 
-    /// Discards all log commits after `checkpoint`. The marks and the
-    /// flushed state stay. Call this while no process uses the disk.
+    /// Discards all log commits after `checkpoint`. The marks and the flushed state stay. Call this
+    /// while no process uses the disk.
     pub fn lose_log_since(&self, checkpoint: &LogCheckpoint) {
         self.disk.data.lock().log = checkpoint.0.clone();
     }
 
-    /// Returns a second disk with the contents of this one.
+    /// Returns a second disk with the logs, the marks and the flushed state of this one.
     pub fn copy(&self) -> Self {
         let data = self.disk.data.lock();
         let log = data.log.clone();

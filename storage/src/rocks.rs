@@ -12,6 +12,11 @@
 //! Invariants: RocksDB is only called while the directory is locked, and nothing is created in a
 //! directory with an unknown format. This module does not repair data. A replica that cannot be
 //! trusted is rebuilt from its group.
+//!
+//! `log` and `state` are the two stores, `view` reads the state, and `options` tunes RocksDB.
+//! `directory` and `mark_file` manage the files beside them. `wal` and `verify` detect corruption.
+//! `preallocation` writes zeros ahead of the write-ahead log, and `reclaim` frees the space of
+//! deleted rows.
 
 use std::fmt;
 use std::path::Path;
@@ -154,8 +159,8 @@ pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
     })
 }
 
-/// Compares the pairing ids. If both stores are empty, writes a new id. They are also empty if
-/// their creation was interrupted.
+/// Returns whether the stores belong together. If they have no common id and both are empty,
+/// because they are new or their creation was interrupted, writes a new id to both.
 fn check_pairing(log: &RocksLog, state: &RocksState) -> Result<bool, Error> {
     let log_id = log.pairing_id()?;
     let state_id = state.get(StateTable::System, &keyspace::state_pairing())?;

@@ -1,7 +1,7 @@
 //! The hook by which the simulation (`tests/sim`) puts its own disks below a node.
 //!
-//! A node never installs an engine. [`open`](crate::open) then opens RocksDB, and the log writer
-//! has a thread.
+//! A real node never installs an engine. [`open`](crate::open) then opens RocksDB, and the log
+//! writer has a thread.
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -23,8 +23,8 @@ pub trait SimulatedEngine: Sync {
     /// when it is synced.
     fn drive(&self, committer: LogCommitter);
 
-    /// How many applied entries a log keeps, if it is to keep few. A short run then has purges and
-    /// snapshots, too.
+    /// Overrides how many applied entries a log keeps. With a small number, even a short run has
+    /// purges and snapshots.
     fn kept_entries(&self) -> Option<u64>;
 }
 

@@ -1,4 +1,5 @@
-//! Measures how long the syncs of the log take. A sync that never returns is seen by its age.
+//! Measures how long the syncs of the log take, so that a slow disk is noticed. The age of the
+//! running sync is reported too, because a sync on a hung disk never ends.
 
 use std::time::{Duration, Instant};
 

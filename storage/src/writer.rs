@@ -10,9 +10,9 @@
 //! the writer does not retry, does not write the rest of the queue, and calls no `done` before the
 //! process ends. A test passes its own [`OnFatal`], and then the writer rejects all later writes.
 //!
-//! Invariants: `done` is called exactly once per submission, and in the order of submission for
-//! writes that reach the disk. The bytes in the queue and in the current batch never exceed the
-//! limit. The writer has no priorities and does not interpret entries.
+//! Invariants: a write's callback `done` is called exactly once per submission, and in the order of
+//! submission for writes that reach the disk. The bytes in the queue and in the current batch never
+//! exceed the limit. The writer has no priorities and does not interpret entries.
 //!
 //! Sources: for group commit, DeWitt et al., "Implementation Techniques for Main Memory Database
 //! Systems", 1984; for why a failed sync is not repeated, Rebello et al., "Can Applications Recover
@@ -198,6 +198,7 @@ impl LogWriter {
     pub async fn submit(&self, group: GroupId, write: LogWrite, done: CommitCallback) {
         let response = CommitResponse(Some(done));
         let bytes = write.cost();
+        // A write that is larger than the whole queue takes all permits. It could never get more.
         let permits = u32::try_from(bytes.min(self.shared.capacity)).expect("the capacity fits");
         let Ok(permit) = self
             .shared
@@ -206,6 +207,7 @@ impl LogWriter {
             .acquire_many_owned(permits)
             .await
         else {
+            // The writer has stopped. Dropping `response` calls `done` with the error.
             return;
         };
 
@@ -350,8 +352,9 @@ impl LogCommitter {
 
     /// Builds the batch that begins with `first`, and waits up to `wait` for more writes.
     ///
-    /// The returned number says how many writes arrived in the last half of `wait` that it slept.
-    /// It sleeps instead of blocking on the queue, where each write would wake it.
+    /// Returns the jobs, why the batch ended, and, if it waited, how many writes arrived during the
+    /// last sleep. It sleeps up to twice, for half of `wait` each, instead of blocking on the
+    /// queue, where each write would wake the thread.
     fn gather(
         &self,
         first: WriterMessage,

@@ -1,4 +1,5 @@
-//! Callers that feed their cats during the whole story and record every response.
+//! The background load of the demo: callers that feed their cats (actors that store a list of
+//! meals) all the time, and record every response.
 //!
 //! Each caller has one cat and gives every call a new meal number. A caller never repeats a failed
 //! call, because the call may have taken effect; it continues with the next meal at the next node.
@@ -67,6 +68,7 @@ pub struct Audience {
 }
 
 impl MealResponse {
+    /// Returns how long the caller waited, including failed attempts but no time before `start`.
     fn wait_time(&self, start: Instant) -> Duration {
         self.received_at - self.first_attempt_at.max(start)
     }

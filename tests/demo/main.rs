@@ -6,6 +6,9 @@
 //! leaves. It measures every number it prints, or queries the nodes for it. At the end the nodes
 //! keep running, and the demo prints how to use and how to stop them; `KEEP=0` stops them. With
 //! `app` the program *is* the app, which is all that a user would have to write.
+//!
+//! `story` has the steps, `stage` starts the nodes, `audience` makes the background calls, and
+//! `app` is the actor app.
 
 mod app;
 mod audience;

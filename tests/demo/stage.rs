@@ -1,4 +1,5 @@
-//! The nodes of the story. Each starts with exactly the command line that the demo prints.
+//! Starts, watches and stops the node processes of the demo. Each starts with exactly the command
+//! line that the demo prints.
 
 use std::env;
 use std::fs;
@@ -186,6 +187,7 @@ impl DemoNode {
             entry["leads"].as_u64().filter(|leads| *leads > 0)
         };
 
+        // More partitions may follow the first, so count again once nothing moves.
         eventually(STEP_TIMEOUT, "the node has its share", owned).await;
         self.wait_settled().await;
         eventually(STEP_TIMEOUT, "the node has its share", owned).await

@@ -1,4 +1,7 @@
 //! The steps of the demo. Each prints its commands and requests as a user would type them.
+//!
+//! The actors are cats, which store their meals. The steps follow one cat, tom, while the
+//! `Audience` feeds others in the background and measures what callers notice.
 
 use std::env;
 use std::io::IsTerminal;
@@ -288,7 +291,9 @@ fn leave_running(stage: &DemoStage, nodes: Vec<DemoNode>) {
         stage.directory.display()
     );
 
-    nodes.into_iter().for_each(DemoNode::detach);
+    for node in nodes {
+        node.detach();
+    }
 }
 
 /// Prints what the callers noticed since `begun`.

@@ -66,7 +66,7 @@ impl App {
 
     /// Starts an app that serves `config` at `/dapr/config`.
     pub async fn configured(config: Value) -> Self {
-        Self::listening(config, 0).await
+        Self::listening(config, ANY_PORT.port()).await
     }
 
     /// Starts an app on a specific port, for tests in which the app starts after its node.
@@ -348,7 +348,8 @@ pub fn unique(prefix: &str) -> String {
     format!("{prefix}-{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Returns `/actors/{kind}/{id}/`, the path prefix under which an app receives an actor's requests.
+/// Returns `/actors/{actor_type}/{id}/`, the path prefix under which an app receives an actor's
+/// requests.
 pub fn actor_path_prefix(actor_type: &str, id: &str) -> String {
     format!("/actors/{actor_type}/{id}/")
 }

@@ -1,4 +1,5 @@
-//! Waits for a continuous backup.
+//! Waits until a node's continuous backup (`--backup-to`) has caught up, so that a test can restore
+//! what it has just written.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,8 @@ pub async fn until_saved(node: &Node, timeout: Duration) {
             .await
             .expect(200)
             .json();
-        (status["backups"][0]["ageSeconds"].as_u64()? < elapsed_secs).then_some(())
+        let backup_age_secs = status["backups"][0]["ageSeconds"].as_u64()?;
+        (backup_age_secs < elapsed_secs).then_some(())
     })
     .await;
 }

@@ -1,4 +1,5 @@
-//! Runs nodes on loopback with the flags and tokens that the Helm chart sets.
+//! Runs nodes on loopback with the flags and tokens that the Helm chart sets, so that tests cover
+//! that configuration without Kubernetes.
 
 use std::process::Command;
 
@@ -36,8 +37,8 @@ impl ChartRelease {
         }
     }
 
-    /// Returns the setup of a gateway as the injector adds it to a pod. Its `APP_API_TOKEN` is
-    /// `token-of-` followed by the app id.
+    /// Returns the setup of a gateway as the sidecar injector adds it to a pod. Its `APP_API_TOKEN`
+    /// is `token-of-` followed by the app id.
     pub fn sidecar(&self, namespace: &str, app_id: &str) -> Setup {
         member_setup(app_id, namespace, &self.join_token)
             .args(&["--role=gateway", "--enable-console=false"])

@@ -53,6 +53,7 @@ pub struct Cluster {
     /// The index of each killed node and the time of the kill. A turn that was running there has no
     /// effect.
     killed: Vec<(usize, Instant)>,
+    /// Limits how many test clusters run on this machine at once.
     _slot: Slot,
 }
 
@@ -378,7 +379,7 @@ impl Cluster {
         let mut violations = Vec::new();
         for (id, calls) in self.calls_by_actor(actor_type) {
             // The app and the end time of the turn that ends last so far.
-            let mut until: Option<(usize, Instant)> = None;
+            let mut last_turn: Option<(usize, Instant)> = None;
             for (index, call) in calls {
                 // A call without an end has lost its caller, so its turn has no effect.
                 let Some(ended) = call.ended_at else { continue };
@@ -389,16 +390,18 @@ impl Cluster {
                     continue;
                 }
 
-                if let Some((other, until)) = until.filter(|(_, until)| call.started_at < *until) {
-                    let overlap = until - call.started_at;
+                if let Some((other, other_end)) = last_turn
+                    && call.started_at < other_end
+                {
+                    let overlap = other_end - call.started_at;
                     violations.push(format!(
                         "{id}: {} {} of app {index} began {overlap:?} before app {other} was done",
                         call.method, call.path
                     ));
                 }
-                until = until
-                    .filter(|(_, until)| *until > ended)
-                    .or(Some((index, ended)));
+                if last_turn.is_none_or(|(_, last_end)| last_end <= ended) {
+                    last_turn = Some((index, ended));
+                }
             }
         }
 
@@ -442,8 +445,8 @@ impl Cluster {
     }
 }
 
-/// Whether a `/cluster/v1/partitions` response shows every group placed as planned on `storage_nodes`
-/// nodes, with `voters` voters and an owner for each partition.
+/// Whether a `/cluster/v1/partitions` response shows every group placed as planned on
+/// `storage_nodes` nodes, with `voters` voters and an owner for each partition.
 pub(crate) fn is_settled(response: &Value, storage_nodes: usize, voters: usize) -> bool {
     let meta_voters = if storage_nodes < 5 { voters } else { 5 };
     let is_group_settled = |row: &Value, voters: usize| {
@@ -455,7 +458,7 @@ pub(crate) fn is_settled(response: &Value, storage_nodes: usize, voters: usize) 
             .iter()
             .filter(|replica| replica["seat"] == "voter")
             .count();
-        // The table plans the leader at the first replica.
+        // The placement table names the planned leader as the first replica.
         let first = replicas.first().map(|replica| &replica["id"]);
         row["version"] == row["settled"] && voting == voters && Some(&row["leader"]["id"]) == first
     };

@@ -1,4 +1,5 @@
-//! Finds the headings, links, commands and requests in README.md and in the pages of `deploy/docs`.
+//! Finds the headings, links, commands and requests in README.md and in the pages of `deploy/docs`,
+//! so that tests can check them against the real program.
 
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -107,7 +108,8 @@ impl Page {
         prose
             .split("](")
             .skip(1)
-            .filter_map(|rest| Some(rest.split_once(')')?.0.to_owned()))
+            .filter_map(|rest| rest.split_once(')'))
+            .map(|(target, _)| target.to_owned())
             .collect()
     }
 
@@ -167,13 +169,17 @@ impl DocumentedRequest {
     /// Parses a `curl` command line. Returns `None` for other programs and unsupported arguments.
     pub fn from_curl(words: &[String]) -> Option<Self> {
         let (program, arguments) = words.split_first()?;
+        if program != "curl" {
+            return None;
+        }
+
         let mut parsed = Self {
             method: "GET".to_owned(),
             path: String::new(),
             body: String::new(),
         };
 
-        let mut arguments = arguments.iter().filter(|_| program == "curl");
+        let mut arguments = arguments.iter();
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
                 "-X" => parsed.method.clone_from(arguments.next()?),

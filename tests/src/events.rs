@@ -104,13 +104,14 @@ impl EventCounts {
             .entry((group, publisher, number % KEYS))
             .or_default();
 
-        if number >= sent || number / KEYS > *handled {
+        let position_in_key = number / KEYS;
+        if number >= sent || position_in_key > *handled {
             let text = format!(
                 "{group} got event {number} of {publisher} after {handled} of its key; {sent} \
                  are sent"
             );
             self.violation.get_or_insert(text);
-        } else if number / KEYS == *handled {
+        } else if position_in_key == *handled {
             *handled += 1;
         } else {
             self.duplicates += 1;
@@ -137,9 +138,9 @@ impl EventLedger {
         .await;
 
         let ledger = Arc::new(Self::default());
-        APPS.into_iter()
-            .enumerate()
-            .for_each(|(index, group)| ledger.listen(cluster.app(index), group));
+        for (index, group) in APPS.into_iter().enumerate() {
+            ledger.listen(cluster.app(index), group);
+        }
 
         Self::until_subscribed(&cluster).await;
         (ledger, cluster)

@@ -1,5 +1,8 @@
 //! gRPC helpers for both sides: the generated client, an actor host over a stream, and gRPC
 //! responses for the scriptable app.
+//!
+//! The app opens the actor stream, so the generated names are reversed: a `ResponseType` is a
+//! request from the node, and a `RequestType` is the app's response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +38,7 @@ use crate::wait::eventually;
 
 pub type Client = DaprClient<Channel>;
 
-/// The length of the prefix of each message.
+/// The length of the prefix of each message: a compression flag, and four bytes of length.
 const PREFIX_LEN: usize = 5;
 
 /// Connects a client to the node's gRPC API.

@@ -22,6 +22,8 @@ use tokio::sync::mpsc;
 
 /// The default response timeout. It exceeds a node's longest wait, which is the router's 15 s.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
+/// The pool size of a client that never reuses a connection.
+const NO_IDLE_CONNECTIONS: usize = 0;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 type OutBody = BoxBody<Bytes, Error>;
@@ -114,14 +116,14 @@ impl TestRequest {
 
     /// Sends the request on a new connection and reads the whole response.
     pub async fn try_send(self) -> Result<TestResponse, Error> {
-        let client = client(self.h2, 0);
+        let client = client(self.h2, NO_IDLE_CONNECTIONS);
         self.send_with(&client).await
     }
 
     /// Sends the request and returns as soon as the response head has arrived, with the body
     /// unread.
     pub async fn open(self) -> Result<Response<Incoming>, Error> {
-        let client = client(self.h2, 0);
+        let client = client(self.h2, NO_IDLE_CONNECTIONS);
         Ok(client.request(self.build()?).await?)
     }
 
@@ -184,7 +186,8 @@ pub struct Session(Client<HttpConnector, OutBody>);
 
 impl Default for Session {
     fn default() -> Self {
-        Self(client(false, usize::MAX))
+        let h2 = false;
+        Self(client(h2, usize::MAX))
     }
 }
 

@@ -1,4 +1,7 @@
-//! Nodes with an HTTP ingress, and the servers that their proxies call.
+//! Starts nodes with an HTTP ingress for tests, and writes and deploys their API proxies.
+//!
+//! A *bundle* has the XML files of one proxy, in Apigee's format. The *environment file* has the
+//! settings of all proxies; tests use it to redirect the proxies' calls to a test server.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -92,15 +95,14 @@ impl IngressCluster {
 
         for index in 0..count {
             let port = ports::free();
-            let join = cluster
-                .nodes
-                .first()
-                .map(|first| format!("--join={}", first.peer()));
-            let setup = Setup::new(&format!("edge-{index}"))
+            let mut setup = Setup::new(&format!("edge-{index}"))
                 .arg(format!("--ingress-port={port}"))
                 .arg("--role=storage");
+            if let Some(first) = cluster.nodes.first() {
+                setup = setup.arg(format!("--join={}", first.peer()));
+            }
 
-            let node = join.into_iter().fold(setup, Setup::arg).ready().await;
+            let node = setup.ready().await;
             cluster.nodes.push(node);
             cluster.ports.push(port);
         }
@@ -126,7 +128,8 @@ impl IngressCluster {
                     .ok()?
                     .expect(200)
                     .json();
-                is_settled(&report, self.nodes.len(), 3).then_some(())
+                let voters = 3;
+                is_settled(&report, self.nodes.len(), voters).then_some(())
             })
             .await;
         }

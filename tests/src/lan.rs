@@ -197,7 +197,8 @@ impl Lan {
 
         let holder_namespace = format!("/proc/{holder_pid}/ns/net");
         let test_namespace = Path::new("/proc/self/ns/net").read_link().ok();
-        // This takes only a moment, and there is no event to wait for.
+        // Polls until `unshare` has left the test's namespace. That takes only a moment, and there
+        // is no event to wait for.
         while Path::new(&holder_namespace).read_link().ok() == test_namespace {
             std::thread::sleep(Duration::from_millis(2));
         }

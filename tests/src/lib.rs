@@ -7,6 +7,12 @@
 //! event, with a bound ([`wait::eventually`]). Only two waits have a fixed length: those that show
 //! that something does *not* happen ([`wait::stays`]), and those of an app that is slow on purpose
 //! ([`wait::busy`]).
+//!
+//! - Nodes: `binary`, `node`, `cluster`, `lan`, `chart`, `ingress` and `registry`.
+//! - Apps and clients: `app`, `http`, `grpc`, `raw`, `tls`, `websocket`, `nacos` and `workflows`.
+//! - Workloads and checks: `events`, `retries`, `workflow_load`, `together`, `backups` and `docs`.
+//! - Processes, ports and time: `process`, `reaper`, `logs`, `ports`, `slots`, `wait` and
+//!   `time_limit`.
 
 #![allow(
     missing_docs,

@@ -27,7 +27,7 @@ pub struct LogLink {
 }
 
 impl LogLink {
-    /// Links `log` into the `shared_path` directory. Returns `None` if this run keeps no logs or
+    /// Links `log` into the `shared` directory. Returns `None` if this run keeps no logs or
     /// linking fails.
     pub fn link(log: &Path) -> Option<Self> {
         let directory = PathBuf::from(env::var_os(LOG_DIR_VAR)?);

@@ -1,4 +1,5 @@
-//! A minimal Nacos client that sends single messages. Unlike a real client, it never reconnects.
+//! A minimal client for the registry's Nacos API that sends single messages. Unlike a real client,
+//! it never reconnects.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +16,7 @@ use tonic_prost::ProstCodec;
 use crate::ports;
 use crate::wait::TIMEOUT;
 
+/// Nacos clients expect gRPC at this distance above the HTTP port.
 const GRPC_OFFSET: u16 = 1_000;
 
 /// Returns a free port for `--nacos-port`, whose gRPC port is free too.

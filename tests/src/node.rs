@@ -90,6 +90,7 @@ impl Node {
             .expect("remove a resource");
     }
 
+    /// The process id.
     pub fn id(&self) -> u32 {
         self.process.id()
     }
@@ -145,12 +146,10 @@ impl Node {
             .env("DAPR_HTTP_ENDPOINT", format!("http://127.0.0.1:{port}"));
         command.env("XDG_RUNTIME_DIR", self.setup.home());
 
-        if read_token(&self.data(), "operator").is_none() {
-            command.envs(
-                self.setup
-                    .token_from_seed("operator")
-                    .map(|token| ("CALLBOARD_OPERATOR_TOKEN", token)),
-            );
+        if read_token(&self.data(), "operator").is_none()
+            && let Some(token) = self.setup.token_from_seed("operator")
+        {
+            command.env("CALLBOARD_OPERATOR_TOKEN", token);
         }
         command
     }
@@ -229,7 +228,10 @@ impl Node {
             ))
             .send()
             .await;
-        (response.status != 404).then(|| response.expect(200).json()["value"].clone())
+        if response.status == 404 {
+            return None;
+        }
+        Some(response.expect(200).json()["value"].clone())
     }
 
     /// Registers a reminder and expects success.
@@ -342,6 +344,7 @@ impl Node {
         .await;
     }
 
+    /// Waits until the app can call the node, which may be before the node has reached the app.
     pub async fn wait_outbound(&mut self) {
         self.wait_healthy("/v1.0/healthz/outbound").await;
     }

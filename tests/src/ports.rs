@@ -14,12 +14,21 @@ use crate::slots::Slot;
 const PORTS: Range<u16> = 10_000..30_000;
 const BLOCK_SIZE: usize = 100;
 
-/// The reserved blocks, and the unused ports of the last one.
-static RESERVED: Mutex<(Vec<Slot>, Range<u16>)> = Mutex::new((Vec::new(), 0..0));
+static RESERVED: Mutex<ReservedPortBlocks> = Mutex::new(ReservedPortBlocks {
+    blocks: Vec::new(),
+    unused: 0..0,
+});
+
+struct ReservedPortBlocks {
+    /// Each slot keeps other test programs out of one block.
+    blocks: Vec<Slot>,
+    /// The ports of the latest block that have not been returned yet.
+    unused: Range<u16>,
+}
 
 /// Returns a port that nothing listens on, by TCP or UDP.
 pub fn free() -> u16 {
-    let (blocks, unused) = &mut *RESERVED.lock();
+    let ReservedPortBlocks { blocks, unused } = &mut *RESERVED.lock();
     loop {
         if let Some(port) = unused.find(|port| is_free(*port)) {
             return port;
@@ -37,12 +46,15 @@ pub fn free() -> u16 {
 /// Reserves two free ports that are `distance` apart, and returns the lower one. `distance` must be
 /// a multiple of 100.
 pub fn free_pair(distance: u16) -> u16 {
-    let take = |first: u16| Slot::try_take("ports", first.into()).filter(|_| is_free(first));
+    let take = |first: u16| {
+        let block = Slot::try_take("ports", first.into())?;
+        is_free(first).then_some(block)
+    };
     let found = PORTS
         .step_by(BLOCK_SIZE)
         .find_map(|first| Some(([take(first)?, take(first + distance)?], first)));
     let (blocks, first) = found.unwrap_or_else(|| panic!("no free pair of ports in {PORTS:?}"));
-    RESERVED.lock().0.extend(blocks);
+    RESERVED.lock().blocks.extend(blocks);
     first
 }
 

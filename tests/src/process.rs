@@ -1,5 +1,8 @@
-//! A child process in a group of its own, with its output in a file, that does not outlive its
-//! handle.
+//! Child processes of tests. Each runs in its own process group, writes its output to a file, and
+//! is killed when its handle is dropped. `reaper` kills it if the test program itself is killed.
+//!
+//! The functions at the end read a process's memory, descriptors and threads, so that tests can
+//! detect leaks.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
@@ -20,6 +23,7 @@ const LOG_TAIL_BYTES: usize = 12_000;
 /// A handle to a child process. Dropping it kills the child's process group.
 pub struct Process {
     child: Child,
+    /// The id of the child, which is also that of its process group.
     group: u32,
     log_path: PathBuf,
     _log_link: Option<LogLink>,
@@ -111,7 +115,8 @@ impl Process {
 
     /// Kills the whole process group and reaps the child before it returns.
     pub fn kill(&mut self) {
-        // After the child is reaped, the system may give its id to another process.
+        // Only a child that has not been reaped is signalled, because afterwards the system may
+        // give its id to a different process.
         if self.exit_status().is_none() {
             let _ = rustix::process::kill_process_group(pid(self.group), Signal::KILL);
             self.exit_status = self.child.wait().ok();
@@ -162,7 +167,7 @@ pub fn reset_peak_memory(pid: u32) -> u64 {
     peak_memory(pid)
 }
 
-/// Reads a size from `/proc/<id>/status` and converts it to bytes.
+/// Reads a size from `/proc/<pid>/status` and converts it to bytes.
 fn read_status_bytes(pid: u32, name: &str) -> u64 {
     let status =
         fs::read_to_string(format!("/proc/{pid}/status")).expect("read the status of an own child");
@@ -191,7 +196,7 @@ pub struct Descriptors {
 pub fn descriptors(pid: u32) -> Descriptors {
     let directory =
         fs::read_dir(format!("/proc/{pid}/fd")).expect("list descriptors of an own child");
-    // A descriptor may be closed while the list is read.
+    // A descriptor may be closed while the list is read, so errors are skipped.
     let targets = directory.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
     let (sockets, others): (Vec<_>, Vec<_>) =
         targets.partition(|target| target.to_string_lossy().starts_with("socket:"));

@@ -250,7 +250,7 @@ pub async fn read_request(stream: &mut TcpStream) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// Sends bytes. The other side may have closed the connection.
+/// Sends bytes, and ignores errors because the other side may have closed the connection.
 pub async fn send(stream: &mut TcpStream, bytes: &str) {
     let _ = stream.write_all(bytes.as_bytes()).await;
 }

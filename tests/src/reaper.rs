@@ -50,7 +50,8 @@ pub fn add(group: u32) {
     send_command("add", group);
 }
 
-/// Removes a process group that has ended. The system may give its id to another process.
+/// Removes a process group that has ended, so that the reaper does not kill a new process that gets
+/// the same id.
 pub fn remove(group: u32) {
     send_command("gone", group);
 }

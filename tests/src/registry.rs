@@ -1,4 +1,5 @@
-//! Nodes that serve the service registry, each on a port of its own, without apps.
+//! Test helpers for the service registry: a cluster whose nodes serve it, each on a port of its own
+//! and without apps, and requests in ServiceComb's v4 API.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -43,13 +44,12 @@ impl RegistryCluster {
 
         for index in 0..count {
             let port = ports::free();
-            let join = cluster
-                .nodes
-                .first()
-                .map(|first| format!("--join={}", first.peer()));
             let setup =
                 Setup::new(&format!("registry-{index}")).arg(format!("--registry-port={port}"));
-            let setup = join.into_iter().fold(configure(index, setup), Setup::arg);
+            let mut setup = configure(index, setup);
+            if let Some(first) = cluster.nodes.first() {
+                setup = setup.arg(format!("--join={}", first.peer()));
+            }
 
             cluster.nodes.push(setup.ready().await);
             cluster.ports.push(port);
@@ -106,7 +106,7 @@ impl RegistryCluster {
                         .iter()
                         .filter(|replica| replica["seat"] == "voter")
                         .count();
-                    // The table plans the leader at the first replica.
+                    // The placement table names the planned leader as the first replica.
                     let has_planned_leader = Some(&group["leader"]["id"])
                         == replicas.first().map(|replica| &replica["id"]);
                     let is_settled = group["version"] == group["settled"] && has_planned_leader;
@@ -115,8 +115,10 @@ impl RegistryCluster {
                         .try_send()
                         .await
                         .ok()?;
-                    let serving = (health.status == 200)
-                        .then(|| health.json()["instances"].as_array().map(Vec::len))?;
+                    if health.status != 200 {
+                        return None;
+                    }
+                    let serving = health.json()["instances"].as_array().map(Vec::len);
                     (is_settled && voting == voters && serving == Some(self.len())).then_some(())
                 },
             )
@@ -200,7 +202,8 @@ impl DurableService {
             .await
             .expect(200);
 
-        // Only replicas have the texts of contracts.
+        // Only the group's replicas have the texts of contracts, so reading one later shows that a
+        // replica has survived.
         let contract = "a contract ".repeat(1_000);
         let schema = path(&format!("microservices/{id}/schemas/prices"));
         node.put(&schema)

@@ -1,5 +1,5 @@
 //! Callers that add 1 to a counter, and repeat each call with its idempotency key until it
-//! succeeds.
+//! succeeds. If no increment is applied twice or lost during faults, each sum occurs exactly once.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +12,8 @@ use crate::http::{Session, request};
 use crate::wait::{Gate, eventually};
 
 const CALLERS: usize = 16;
-/// After a crash, an actor may have to wait until an old handler cannot run any more.
+/// How long one increment may be retried. It is long because, after a crash, an actor may have to
+/// wait until an old handler cannot run any more.
 const INCREMENT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The callers of one counter. Increment n has the key n.
@@ -87,15 +88,17 @@ impl RetryingCallers {
                 .send(call.header("callboard-idempotency-key", &number.to_string()))
                 .await;
             let response = response.ok().filter(|response| response.status == 200);
-            self.failed
-                .fetch_add(u64::from(response.is_none()), Ordering::Relaxed);
+            if response.is_none() {
+                self.failed.fetch_add(1, Ordering::Relaxed);
+            }
             response
         })
         .await;
 
         let is_replayed = response.header("callboard-idempotency-replayed").is_some();
-        self.replayed
-            .fetch_add(u64::from(is_replayed), Ordering::Relaxed);
+        if is_replayed {
+            self.replayed.fetch_add(1, Ordering::Relaxed);
+        }
         response.text().parse().expect("a sum")
     }
 }

@@ -137,7 +137,7 @@ impl Authority {
             .expect("the server reads");
 
         let mut response = String::new();
-        // A server may close the connection without the last TLS message.
+        // The error is ignored: a server may close the connection without TLS's `close_notify`.
         let _ = stream.read_to_string(&mut response).await;
         response
             .rsplit("\r\n\r\n")
@@ -152,8 +152,9 @@ impl Authority {
             .connect(port, host, &["h2"])
             .await
             .expect("a good certificate");
+        let (_, tls_session) = stream.get_ref();
         assert_eq!(
-            stream.get_ref().1.alpn_protocol(),
+            tls_session.alpn_protocol(),
             Some(&b"h2"[..]),
             "the server speaks HTTP/2"
         );

@@ -9,8 +9,8 @@ use crate::node::Node;
 use crate::time_limit;
 use crate::wait::{TIMEOUT, eventually};
 
-/// All nodes must be ready within this time after their cluster's store is open. The promise is a
-/// third of it, for an optimised binary on an idle machine.
+/// All nodes must be ready within this time after their cluster's store is open. The product
+/// promises a third of it, but only for an optimised binary on an idle machine.
 const MAX_READY_TIME: Duration = Duration::from_millis(1_500);
 /// Text common to all warnings about apps in different clusters. No other line contains it, so the
 /// level is not checked.

@@ -1,4 +1,5 @@
-//! Waits for an event that must happen, and checks that one does not happen.
+//! How tests wait without fixed sleeps: for an event that must happen, or to check that one does
+//! not. A `Gate` makes an app's handlers wait for the test.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -49,6 +49,7 @@ pub async fn open(server: SocketAddr, path: &str) -> Result<TcpStream, u16> {
         .await
         .expect("the node reads");
 
+    // `read_request` reads any HTTP head, so it also serves for this response.
     let read = tokio::time::timeout(TIMEOUT, read_request(&mut stream)).await;
     let head = read.expect("an answer in time").expect("a head");
     let status = head

@@ -1,5 +1,5 @@
-//! A small workflow SDK: a [`Program`] of workflows and activities, a [`Worker`] that runs it, and
-//! the client [`TaskHub`].
+//! A small workflow SDK for tests: a [`Program`] of workflows and activities, a [`Worker`] that
+//! runs it, and the client [`TaskHub`].
 
 mod client;
 mod program;

@@ -72,7 +72,8 @@ impl StartupAnnouncer {
                     "ℹ️  Starting Dapr with id {app_id}. {endpoints}\n"
                 ));
             }
-            // Editors start the app when they have read these lines.
+            // IDE plugins for Dapr start the app when they have read these lines, so the wording is
+            // Dapr's.
             (AnnounceStyle::Log, Some(app)) => {
                 let protocol = app.protocol.as_str();
                 let port = app.port;
@@ -96,9 +97,10 @@ impl StartupAnnouncer {
     /// Prints that the node became ready `elapsed` after its start.
     pub fn print_ready(&self, config: &Config, ports: &BoundPorts, elapsed: Duration) {
         let mut is_printed = self.is_printed.lock();
-        if std::mem::replace(&mut *is_printed, true) {
+        if *is_printed {
             return;
         }
+        *is_printed = true;
 
         let initialized = format!(
             "dapr initialized. Status: Running. Init Elapsed {}ms",

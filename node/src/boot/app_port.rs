@@ -1,8 +1,8 @@
-//! Finds the port on which the app listens, if it is not the one that the user has given to the
-//! node.
+//! Catches a wrong `--app-port`: refuses a port that an ephemeral run and a node with real data
+//! would share, and tells the user where the app really listens.
 //!
-//! This works only for an app that the node has started, because the node must know its process
-//! group.
+//! The latter works only for an app that the node has started, because the node must know its
+//! process group.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

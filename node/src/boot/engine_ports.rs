@@ -1,4 +1,6 @@
-//! Opens and closes the ports of the registry's engines, according to the registry's rows.
+//! Opens and closes the ports of the service registry's engines, according to the registry's rows.
+//! An *engine* (a term of Huawei's CSE) is a tenant space of the registry, which users create at
+//! run time and which has a port of its own.
 //!
 //! Nodes on one host compete for each port. Any of them serves the engine, and the others try
 //! again, so one of them takes over when that node ends.
@@ -64,7 +66,8 @@ impl EngineListeners {
             let plan = EnginePortPlan::from_store(&registry.rows());
             self.apply(&plan, &mut open);
             if !plan.unassigned.is_empty() {
-                // The rows show whether it has worked.
+                // Ask the registry to assign the missing ports. Its response is ignored, because
+                // the rows show whether that has worked.
                 registry
                     .handle_request(repair_request(clock::wall().as_secs()))
                     .await;
@@ -94,10 +97,15 @@ impl EngineListeners {
 
         open.retain(|port, _| plan.ports.contains(port));
         for port in &plan.ports {
-            match open.remove(port).map_or_else(|| self.listen(port), Ok) {
+            let listening = match open.remove(port) {
+                Some(listening) => Ok(listening),
+                None => self.listen(port),
+            };
+            match listening {
                 Ok(listening) => {
                     open.insert(port.clone(), listening);
                 }
+                // Another node on this host probably serves the port.
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse && has_neighbour => {}
                 Err(error) => {
                     closed.insert(port.number);
@@ -125,12 +133,15 @@ impl EngineListeners {
             let server = self.server.clone();
             let tls = self.tls.clone();
             let close_token = close_token.clone();
-            self.node.tasks().spawn(TaskKind::Work, "engine-port", async move {
-let accepting = server.accept(listener, tls, api);
-if let Some(Err(error)) = close_token.run_until_cancelled(accepting).await {
+            let serving = async move {
+                let accepting = server.accept(listener, tls, api);
+                if let Some(Err(error)) = close_token.run_until_cancelled(accepting).await {
                     tracing::error!(%error, "cannot accept connections at the port of an engine");
                 }
-            });
+            };
+            self.node
+                .tasks()
+                .spawn(TaskKind::Work, "engine-port", serving);
         }
 
         tracing::info!(

@@ -34,7 +34,7 @@ pub fn log(config: &Config, ports: &BoundPorts, links: LinkProtection) {
 
     let describe = |purpose: &PortPurpose| {
         let (name, numbers) = ports_for(*purpose, config, ports);
-        let guard = protection(*purpose, config, links);
+        let (Ok(guard) | Err(guard)) = protection(*purpose, config, links);
         let numbers: Vec<String> = numbers.iter().flatten().map(u16::to_string).collect();
         let serves_operators = matches!(purpose, PortPurpose::Api | PortPurpose::Console);
         let tls = if serves_operators && config.api_tls.is_some() {
@@ -42,11 +42,7 @@ pub fn log(config: &Config, ports: &BoundPorts, links: LinkProtection) {
         } else {
             ""
         };
-        format!(
-            "{} ({name}: {}{tls})",
-            numbers.join(" and "),
-            guard.unwrap_or_else(|missing| missing)
-        )
+        format!("{} ({name}: {guard}{tls})", numbers.join(" and "))
     };
     let line = format!(
         "other machines can reach {}",
@@ -128,6 +124,27 @@ fn protection(
     }
 }
 
+/// One item of the security checklist.
+struct ChecklistItem {
+    /// Whether the item concerns this node.
+    applies: bool,
+    is_met: bool,
+    goal: &'static str,
+    /// How to meet the goal.
+    remedy: &'static str,
+}
+
+impl ChecklistItem {
+    fn line(&self) -> String {
+        let Self { goal, remedy, .. } = self;
+        if self.is_met {
+            format!("ok    {goal}")
+        } else {
+            format!("open  {goal}: {remedy}")
+        }
+    }
+}
+
 /// Returns one line for each item of the checklist that concerns this node: `ok`, or `open` and
 /// what to do.
 pub fn checklist(config: &Config, data: &DataDirChoice) -> Vec<String> {
@@ -145,100 +162,95 @@ pub fn checklist(config: &Config, data: &DataDirChoice) -> Vec<String> {
         .iter()
         .any(|origin| origin == "*");
 
-    // Whether the item concerns the node, whether it is met, what it says, and how to meet it.
     let items = [
-        (
-            true,
-            config.api_token.is_some(),
-            "the Dapr API asks for a token",
-            "set DAPR_API_TOKEN",
-        ),
-        (
-            true,
-            !reachable(PortPurpose::Api),
-            "only this machine reaches the Dapr API",
-            "leave out --dapr-listen-addresses",
-        ),
-        (
-            true,
-            config.mtls != MtlsConfig::default() && !config.mtls.permissive,
-            "only members get a link",
-            if config.mtls.permissive {
+        ChecklistItem {
+            applies: true,
+            is_met: config.api_token.is_some(),
+            goal: "the Dapr API asks for a token",
+            remedy: "set DAPR_API_TOKEN",
+        },
+        ChecklistItem {
+            applies: true,
+            is_met: !reachable(PortPurpose::Api),
+            goal: "only this machine reaches the Dapr API",
+            remedy: "leave out --dapr-listen-addresses",
+        },
+        ChecklistItem {
+            applies: true,
+            is_met: config.mtls != MtlsConfig::default() && !config.mtls.permissive,
+            goal: "only members get a link",
+            remedy: if config.mtls.permissive {
                 "leave out --mtls-permissive when mTLS is on"
             } else {
                 "give --enable-mtls, unless the cluster has it"
             },
-        ),
-        (
-            true,
-            !allows_all_sites,
-            "other web sites cannot call the node",
-            "name the sites in --allowed-origins",
-        ),
-        (
-            has_app,
-            config.app_token.is_some(),
-            "the app can recognise its node",
-            "set APP_API_TOKEN, and check it in the app",
-        ),
-        (
-            has_app,
-            has_access_list,
-            "an access list says who may call the app",
-            "write spec.accessControl",
-        ),
-        (
-            reachable(PortPurpose::Registry),
-            has_accounts,
-            "the registry asks for accounts",
-            "give --registry-accounts",
-        ),
-        (
-            reachable(PortPurpose::Registry),
-            config.registry.tls.is_some(),
-            "the registry speaks TLS",
-            "give --registry-tls-cert",
-        ),
-        (
-            reachable(PortPurpose::Ingress),
-            is_encrypted,
-            "the ingress has a port for TLS, or a trusted proxy",
-            "give a second --ingress-port, or --ingress-trusted-proxies",
-        ),
-        (
-            true,
-            !reachable(PortPurpose::Metrics) && !reachable(PortPurpose::Registry),
-            "only this machine reads the metrics",
-            "give --metrics-listen-address, or use a firewall; the registry's port has /metrics, \
+        },
+        ChecklistItem {
+            applies: true,
+            is_met: !allows_all_sites,
+            goal: "other web sites cannot call the node",
+            remedy: "name the sites in --allowed-origins",
+        },
+        ChecklistItem {
+            applies: has_app,
+            is_met: config.app_token.is_some(),
+            goal: "the app can recognise its node",
+            remedy: "set APP_API_TOKEN, and check it in the app",
+        },
+        ChecklistItem {
+            applies: has_app,
+            is_met: has_access_list,
+            goal: "an access list says who may call the app",
+            remedy: "write spec.accessControl",
+        },
+        ChecklistItem {
+            applies: reachable(PortPurpose::Registry),
+            is_met: has_accounts,
+            goal: "the registry asks for accounts",
+            remedy: "give --registry-accounts",
+        },
+        ChecklistItem {
+            applies: reachable(PortPurpose::Registry),
+            is_met: config.registry.tls.is_some(),
+            goal: "the registry speaks TLS",
+            remedy: "give --registry-tls-cert",
+        },
+        ChecklistItem {
+            applies: reachable(PortPurpose::Ingress),
+            is_met: is_encrypted,
+            goal: "the ingress has a port for TLS, or a trusted proxy",
+            remedy: "give a second --ingress-port, or --ingress-trusted-proxies",
+        },
+        ChecklistItem {
+            applies: true,
+            is_met: !reachable(PortPurpose::Metrics) && !reachable(PortPurpose::Registry),
+            goal: "only this machine reads the metrics",
+            remedy: "give --metrics-listen-address, or use a firewall; the registry's port has /metrics, \
              too",
-        ),
-        (
-            true,
-            config.wants_name_owners,
-            "no app can take the names of another",
-            "give --name-owners, unless the cluster has it",
-        ),
-        (
-            true,
-            config.sync_log && *data != DataDirChoice::Ephemeral,
-            "acknowledged writes are on disk",
-            "leave out --ephemeral and --unsafe-no-sync",
-        ),
-        (
-            reachable(PortPurpose::Api) || reachable(PortPurpose::Console),
-            config.api_tls.is_some(),
-            "the cluster API and the console speak TLS",
-            "give --api-tls-cert",
-        ),
+        },
+        ChecklistItem {
+            applies: true,
+            is_met: config.wants_name_owners,
+            goal: "no app can take the names of another",
+            remedy: "give --name-owners, unless the cluster has it",
+        },
+        ChecklistItem {
+            applies: true,
+            is_met: config.sync_log && *data != DataDirChoice::Ephemeral,
+            goal: "acknowledged writes are on disk",
+            remedy: "leave out --ephemeral and --unsafe-no-sync",
+        },
+        ChecklistItem {
+            applies: reachable(PortPurpose::Api) || reachable(PortPurpose::Console),
+            is_met: config.api_tls.is_some(),
+            goal: "the cluster API and the console speak TLS",
+            remedy: "give --api-tls-cert",
+        },
     ];
 
-    let lines =
-        items
-            .into_iter()
-            .filter(|(concerns, ..)| *concerns)
-            .map(|(_, is_met, item, remedy)| match is_met {
-                true => format!("ok    {item}"),
-                false => format!("open  {item}: {remedy}"),
-            });
-    lines.collect()
+    items
+        .iter()
+        .filter(|item| item.applies)
+        .map(ChecklistItem::line)
+        .collect()
 }

@@ -1,4 +1,5 @@
-//! Starts the HTTP ingress of a node.
+//! Starts the HTTP ingress (the API gateway) of a node: connects it to actors, invocation and the
+//! registry, and serves it on its plain and TLS ports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,7 +73,7 @@ pub fn start(
         cluster: node.cluster.joined.cluster()?,
     });
     let ingress = ingress.context("the HTTP ingress")?;
-    // The node does this once, when it starts.
+    // This cannot fail, because the ingress is started only once.
     let _ = node.ingress.set(ingress.clone());
 
     let server = IngressServer::new(ingress.clone(), config.limits.requests, limits.connections);

@@ -1,5 +1,7 @@
 //! Warns about a Component of the type `state.redis` whose data was never imported. Its app would
-//! start with an empty store, while its data is still in Redis.
+//! start with an empty store, while its data is still in Redis, because the built-in store serves
+//! all state Components. An import leaves an *import mark* in the cluster, which this module looks
+//! for.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,5 +1,7 @@
 //! Registers this node in the service registry: its app as a service, its own port, and the cluster
-//! as an engine.
+//! as an engine (the management API's term for a registry). So clients of the registry can find
+//! Dapr apps and the registry's other nodes. An app's *contract* is the document that describes its
+//! methods.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -225,7 +227,8 @@ async fn follow_cluster(node: Arc<NodeContext>, host: String) {
 
     loop {
         group_changes.mark_unchanged();
-        // Shortly after a start, the table may be older than the group.
+        // Shortly after a start, the placement table may be older than the registry's Raft group,
+        // so the local replica must also know a leader.
         let has_leader = groups
             .status(registry)
             .is_none_or(|status| status.leader.is_some());

@@ -1,4 +1,9 @@
-//! The servers of the node beside an app: the HTTP and gRPC APIs, metrics and the console.
+//! Starts the servers on all client ports of a node: the HTTP and gRPC APIs, the service registry,
+//! the ingress, metrics, the console, and the *app endpoint*, at which clients of the registry call
+//! the app.
+//!
+//! Each kind of port has its own share of the file descriptors. The servers of one `PortGroup` lend
+//! each other what they do not use.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -129,8 +134,11 @@ impl RunningServers {
             listeners.nacos_grpc,
         )?;
 
+        let ingress_limits = optional_limits(
+            listeners.ingress.len() + listeners.ingress_tls.len(),
+            budget.ingress,
+        );
         let ports = (listeners.ingress, listeners.ingress_tls);
-        let ingress_limits = optional_limits(ports.0.len() + ports.1.len(), budget.ingress);
         let ingress = super::ingress::start(
             node,
             ingress_targets,
@@ -396,8 +404,8 @@ impl RequestHandler for ConsolePort {
             let message =
                 "other machines must use this console over TLS: write https:// in its address";
             let mut response = text(StatusCode::FORBIDDEN, message);
-            if let Some(location) =
-                https_address(&request).filter(|_| request.method() == Method::GET)
+            if request.method() == Method::GET
+                && let Some(location) = https_address(&request)
             {
                 *response.status_mut() = StatusCode::FOUND;
                 response.headers_mut().insert(LOCATION, location);

@@ -1,5 +1,5 @@
-//! Where a node finds its resources and the settings of its traces: in the files that its
-//! configuration names.
+//! Where a node finds its Dapr resources, such as Components, and the settings of its traces: in
+//! the files that its configuration names.
 
 use callboard_config::Config;
 use callboard_os::own_files::OwnFiles;

@@ -187,8 +187,8 @@ pub async fn drain(
 
     let turn_deadline = actors::turn_deadline(grace);
     let offers = node.blocks.pubsub.subscriber.offers().borrow().clone();
-    // If all nodes stop together, the majority may be gone when this one ends. So the backup gets a
-    // cut here, too.
+    // If all nodes stop together, the majority may be gone when this one ends. So the backup is
+    // flushed here as well as at the end.
     tokio::join!(
         node.blocks.pubsub.broker.end_ephemeral_groups(&offers.all),
         node.cluster.hand_over(grace / 2, turn_deadline),
@@ -208,6 +208,7 @@ pub async fn drain(
     let deadline = grace_ends.max(clock::monotonic().saturating_add(MIN_STEP_TIMEOUT));
     let remaining = || deadline.saturating_since(clock::monotonic());
     tracing::debug!(left = ?remaining(), "what the node owned is handed over");
+    // `in_order` stays true as long as nothing has to be cut off.
     let mut in_order = node
         .blocks
         .actors
@@ -215,7 +216,7 @@ pub async fn drain(
         .await;
     tracing::debug!(left = ?remaining(), in_order, "its actors have ended");
 
-    // Otherwise the next line would wait for open streams.
+    // End the open streams first, or the app would never become idle.
     node.app().end_streams();
     let _ = tokio::time::timeout(remaining(), node.app().wait_until_idle()).await;
     // In partitions that no other node has taken, the acknowledgements of the last events are still
@@ -235,7 +236,8 @@ pub async fn drain(
     node.close_subscriptions();
     node.blocks.workflows.workers().close();
     for server in &servers.servers {
-        in_order &= server.close(at_least(remaining())).await == 0;
+        let cut_off = server.close(at_least(remaining())).await;
+        in_order &= cut_off == 0;
     }
     // A server no longer counts a connection that has become a websocket. It is not an error if one
     // is still open at the end, because many never end.
@@ -243,7 +245,7 @@ pub async fn drain(
 
     flush_backup(node, BACKUP_FLUSH_TIMEOUT).await;
     node.cluster.unregister(at_least(remaining())).await;
-    // Last, because other nodes still wait for responses.
+    // The links close last, because other nodes still wait for responses.
     node.cluster
         .joined
         .local
@@ -259,7 +261,7 @@ pub async fn drain(
     }
     StopResult {
         is_graceful: in_order,
-        app_exit_code: app_exit_code,
+        app_exit_code,
     }
 }
 

@@ -1,5 +1,8 @@
-//! The second node of a process that holds the shared store. It is wired like the first one, and
-//! has no servers.
+//! Starts the node of the shared store: the one storage node that all nodes of a machine use. It
+//! runs as a second node in one of their processes, and moves to another process when that one
+//! ends.
+//!
+//! It is wired like the node beside the app, but has no servers.
 
 use std::path::Path;
 use std::sync::{Arc, Weak};

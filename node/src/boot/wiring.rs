@@ -2,6 +2,9 @@
 //!
 //! Every node runs [`start`]: the one beside an app, and that of the shared store. The first one
 //! then adds what only callers need: [`start_invoker`], and its servers.
+//!
+//! `parts` builds what the blocks get, `adapters` connects blocks that must not depend on each
+//! other, `problems` lists their kinds of problems, and `type_claims` claims the app's actor types.
 
 mod adapters;
 mod parts;

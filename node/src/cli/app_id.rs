@@ -1,6 +1,6 @@
 //! `--app-id`, and the id of an app that the user has not named.
 //!
-//! Dapr's launcher invents a name at each start, so the app does not find its values again. Here
+//! Dapr's launcher invents a name at each start, so the app does not find its state again. Here
 //! the id is made from the directory in which the node starts, and from the app's command. If the
 //! user starts the app separately, it is made from the app's port instead. So the same program has
 //! the same id at each start, and two programs have different ones. The same command in the same
@@ -107,9 +107,10 @@ fn derive_id(directory: &Path, args: &[&OsStr]) -> String {
         .take(MAX_DIRECTORY_CHARS)
         .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
         .collect();
-    let name = Some(name.trim_matches('-'))
-        .filter(|name| !name.is_empty())
-        .unwrap_or(WITHOUT_APP);
+    let name = match name.trim_matches('-') {
+        "" => WITHOUT_APP,
+        trimmed => trimmed,
+    };
 
     format!("{name}-{checksum:08x}")
 }

@@ -1,4 +1,5 @@
-//! The flags of continuous backups.
+//! Reads and checks the flags of continuous backups, so that a wrong destination or key stops the
+//! start instead of leaving the user without backups.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,8 +17,8 @@ const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 ///
 /// A wrong URL or key is an error, so this reads the key's file.
 pub fn read(reader: &mut FlagReader<'_>) -> Option<BackupConfig> {
-    // Most often a script has failed to fill a variable. The user would get no backups, or
-    // unencrypted ones.
+    // A blank value is refused: most often a script has failed to fill a variable, and the user
+    // would get no backups, or unencrypted ones.
     for flag in ["backup-to", "backup-key-file"] {
         if reader.flags.is_blank(flag) {
             reader.reject_blank(flag);

@@ -121,7 +121,8 @@ fn check_resources(launch: &NodeLaunch, usage_errors: &mut UsageErrors) -> usize
             configurations: configurations.to_vec(),
             ..config.clone()
         };
-        // A pipeline has its middleware only when all files are read together.
+        // A pipeline has its middleware only when all files are read together, so `WithoutEffect`
+        // means nothing here.
         let error = crate::boot::resource_source(&config).load().err();
         error.filter(|error| !matches!(error, ResourceError::WithoutEffect(_)))
     };

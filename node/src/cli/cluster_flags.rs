@@ -58,6 +58,7 @@ pub fn join(reader: &mut FlagReader<'_>) -> Vec<String> {
                 Some((host, number)) if number.parse::<u16>().is_ok_and(|number| number > 0) => {
                     (host.to_owned(), value.clone())
                 }
+                // The port is invalid. An empty host is refused below.
                 Some(_) => (String::new(), String::new()),
                 None => (value.clone(), format!("{value}:{port}")),
             },
@@ -152,7 +153,7 @@ pub fn mtls(reader: &mut FlagReader<'_>) -> MtlsConfig {
 
     let is_decided = has_tls_flag || token.is_some() || reader.flags.text("enable-mtls").is_some();
     for flag in ["enable-mtls", "join-token", "tls-cert", "tls-key", "tls-ca"] {
-        // The links would not be encrypted.
+        // A blank value is refused, because the links would silently stay unencrypted.
         if !is_decided && reader.flags.is_blank(flag) {
             reader.reject_blank(flag);
         }
@@ -179,7 +180,7 @@ pub fn mtls(reader: &mut FlagReader<'_>) -> MtlsConfig {
 /// Many example files have it, and self-hosted Dapr ignores it. A cluster cannot switch encryption
 /// off again. So it counts only if other machines can reach the peer port.
 pub fn apply_configured_mtls(config: &mut Config) -> Option<String> {
-    // The start reports a file that cannot be read.
+    // A file that cannot be read is ignored here, because the start reports it.
     let is_wanted =
         callboard_resources::wants_mtls(&config.configurations, |name| std::env::var(name).ok())
             .unwrap_or(false);
@@ -205,20 +206,22 @@ pub fn peer_listen(
     join: &[String],
     advertise: Option<&str>,
 ) -> Vec<IpAddr> {
-    reader
-        .addresses("dapr-internal-grpc-listen-address")
-        .unwrap_or_else(|| {
-            let hosts = join
-                .iter()
-                .filter_map(|address| Some(address.rsplit_once(':')?.0));
-            match hosts.chain(advertise).all(is_loopback_host) {
-                true if apis.iter().any(IpAddr::is_loopback) => {
-                    apis.iter().copied().filter(IpAddr::is_loopback).collect()
-                }
-                true => callboard_config::loopback(),
-                false => callboard_config::all_interfaces(),
-            }
-        })
+    if let Some(addresses) = reader.addresses("dapr-internal-grpc-listen-address") {
+        return addresses;
+    }
+
+    let hosts = join.iter().filter_map(|address| {
+        let (host, _port) = address.rsplit_once(':')?;
+        Some(host)
+    });
+    let stays_on_machine = hosts.chain(advertise).all(is_loopback_host);
+    if !stays_on_machine {
+        callboard_config::all_interfaces()
+    } else if apis.iter().any(IpAddr::is_loopback) {
+        apis.iter().copied().filter(IpAddr::is_loopback).collect()
+    } else {
+        callboard_config::loopback()
+    }
 }
 
 /// Whether this is an IP address or could be a host name.

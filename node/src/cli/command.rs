@@ -1,11 +1,14 @@
-//! Turns `argv` into an action: subcommands, spelling, and unknown flags.
+//! Turns `argv` into an action. The binary runs under three names, each with its own grammar:
+//! `callboard`, `dapr` (Dapr's launcher) and `daprd` (Dapr's sidecar).
 //!
-//! Clap parses the grammar, and this module adds three things. Go's flags may have one dash, so
-//! under the name `daprd` each `-long` becomes `--long`. Clap stops at the first unknown flag, so
-//! it is called again without that flag until all unknown flags are found. They are reported
-//! together with all wrong values. And an unexpected word is most often the app's command without
-//! `--` before it, so the error shows the command line that works. `daprd` takes no command. Like
-//! Dapr, it ignores such words, because Dapr's launcher passes some.
+//! Clap parses the grammar, and this module adds three things:
+//!
+//! - Go's flags may have one dash, so under the name `daprd` each `-long` becomes `--long`.
+//! - Clap stops at the first unknown flag, so it is called again without that flag until all
+//!   unknown flags are found. They are reported together with all wrong values.
+//! - An unexpected word is most often the app's command without `--` before it, so the error shows
+//!   the command line that works. `daprd` takes no command. Like Dapr, it ignores such words,
+//!   because Dapr's launcher passes some.
 
 use std::ffi::{OsStr, OsString};
 
@@ -151,7 +154,8 @@ pub fn parse(argv: &[OsString], program: ProgramName) -> Result<CliAction, Parse
         Err(ParseStop::Clap(error))
             if error.kind() == ErrorKind::DisplayVersion && program != ProgramName::Callboard =>
         {
-            return Ok(CliAction::Print(version(program, false)));
+            let is_json = false;
+            return Ok(CliAction::Print(version(program, is_json)));
         }
         matched => matched?,
     };
@@ -319,7 +323,8 @@ fn match_all(grammar: Command, mut argv: Vec<OsString>) -> Result<MatchedArgs, P
             && argv
                 .get(index + 1)
                 .is_some_and(|next| !next.to_string_lossy().starts_with('-'));
-        argv.drain(index..=index + usize::from(with_value));
+        let last = if with_value { index + 1 } else { index };
+        argv.drain(index..=last);
     }
     Err(ParseStop::Usage(errors))
 }
@@ -395,14 +400,17 @@ fn with_separator(grammar: &Command, argv: &[OsString], stray: &str) -> Option<S
 /// Returns the command line with `run` before its first flag, if it has no command and `run` makes
 /// it valid.
 fn with_run(grammar: &Command, argv: &[OsString]) -> Option<String> {
+    if !argv.get(1)?.to_string_lossy().starts_with('-') {
+        return None;
+    }
+
     let mut line = argv.to_vec();
-    argv.get(1)
-        .filter(|first| first.to_string_lossy().starts_with('-'))?;
     line.insert(1, OsString::from("run"));
     grammar.clone().try_get_matches_from(&line).ok()?;
     Some(line.iter().map(quote).collect::<Vec<_>>().join(" "))
 }
 
+/// Whether `word` is `flag`, possibly with its value attached, as in `--long=x` or `-sx`.
 fn is_flag(word: &OsStr, flag: &str) -> bool {
     let word = word.to_string_lossy();
     word == flag

@@ -53,7 +53,7 @@ impl DaprLines {
     /// Adds the fields that every line has, and formats the line.
     fn line(&self, mut line: Map<String, Value>, level: &str, scope: &str) -> String {
         let time = DateTime::from_timestamp_micros(clock::wall().as_micros()).unwrap_or_default();
-        // These come last: a field of the event must not replace them.
+        // These are inserted after the event's own fields, so that those cannot replace them.
         for (name, text) in [
             ("time", &*time.to_rfc3339_opts(SecondsFormat::Micros, true)),
             ("level", level),
@@ -94,15 +94,9 @@ where
             Level::TRACE => "trace",
         };
 
-        writeln!(
-            writer,
-            "{}",
-            self.line(
-                fields.0,
-                level,
-                &event.metadata().target().replace("::", ".")
-            )
-        )
+        let EventFields(fields) = fields;
+        let scope = event.metadata().target().replace("::", ".");
+        writeln!(writer, "{}", self.line(fields, level, &scope))
     }
 }
 

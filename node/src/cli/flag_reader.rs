@@ -75,9 +75,7 @@ impl<'a> FlagReader<'a> {
     pub fn port(&mut self, flag: &str) -> Option<PortChoice> {
         match self.flags.text(flag)?.parse::<i64>() {
             Ok(-1 | 0) => Some(PortChoice::preferred(0)),
-            Ok(number) if u16::try_from(number).is_ok_and(|n| n > 0) => {
-                u16::try_from(number).ok().map(PortChoice::fixed)
-            }
+            Ok(number @ 1..=65_535) => u16::try_from(number).ok().map(PortChoice::fixed),
             Ok(_) | Err(_) => {
                 self.reject(
                     flag,
@@ -111,9 +109,11 @@ impl<'a> FlagReader<'a> {
             }
         }
 
+        // Remove duplicates, keeping the order.
         let mut seen = BTreeSet::new();
         addresses.retain(|ip| seen.insert(*ip));
-        // A wildcard address includes all others of its family, and these could then not be bound.
+        // A wildcard address includes all others of its family, and these could then not be bound,
+        // so they are dropped.
         let wildcard = |ip: IpAddr| match ip {
             IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),

@@ -86,25 +86,25 @@ pub fn find_page(word: &OsStr, grammar: &Command) -> Option<Result<&'static str,
         .map(Command::get_name)
         .collect();
 
-    let found = TOPICS.iter().find(|topic| topic.name == word);
-    if found.is_none() && commands.contains(&word) {
+    if let Some(topic) = TOPICS.iter().find(|topic| topic.name == word) {
+        return Some(Ok(topic.text));
+    }
+    if commands.contains(&word) {
         return None;
     }
 
-    Some(found.map(|topic| topic.text).ok_or_else(|| {
-        let topics: Vec<_> = TOPICS.iter().map(|topic| topic.name).collect();
-        let mut errors = UsageErrors::default();
-        let choices = format!(
-            "\n  topics: {}\n  commands: {}",
-            topics.join(", "),
-            commands.join(", ")
-        );
-        errors.add(
-            format!("help {word}"),
-            format!("there is no such topic or command{choices}"),
-        );
-        errors
-    }))
+    let topics: Vec<_> = TOPICS.iter().map(|topic| topic.name).collect();
+    let mut errors = UsageErrors::default();
+    let choices = format!(
+        "\n  topics: {}\n  commands: {}",
+        topics.join(", "),
+        commands.join(", ")
+    );
+    errors.add(
+        format!("help {word}"),
+        format!("there is no such topic or command{choices}"),
+    );
+    Some(Err(errors))
 }
 
 #[cfg(test)]

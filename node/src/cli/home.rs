@@ -1,14 +1,14 @@
 //! `~/.dapr`: if the user names no resources or configuration, the files that `dapr init` creates
 //! are used, as by Dapr's own launcher.
 //!
-//! The user has not named these files for this start and may have forgotten them. So they never
-//! prevent what works without them: the start, and the state store with the default name. Each
-//! broken file is ignored with a warning. One line of the log names all resources that have no
-//! effect here, such as secret stores of a cloud.
+//! The user has not named these files for this start and may have forgotten them. So a broken file
+//! must neither prevent the start nor take away the default state store. Each broken file is
+//! ignored with a warning. One line of the log names all resources that have no effect here, such
+//! as secret stores of a cloud.
 //!
-//! Files that protect something are the exception: a Configuration with rules, and a default store
-//! with encryption. They count as if the user had named them, so an error in them cannot remove the
-//! protection.
+//! Files that protect something are the exception: a Configuration with access rules, a default
+//! store with encryption, and access policies for workflows. They count as if the user had named
+//! them, so an error in them cannot remove the protection.
 
 use std::path::PathBuf;
 
@@ -25,13 +25,15 @@ use crate::boot;
 pub fn add_default_files(launch: &mut NodeLaunch, env: &ProcessEnv, program: ProgramName) {
     // Dapr's sidecar `daprd` reads only the files it is given.
     let reads_home = matches!(program, ProgramName::Callboard | ProgramName::Dapr);
-    let home = env
-        .get("HOME")
-        .map(PathBuf::from)
-        .filter(|home| reads_home && home.is_absolute());
-    let Some(dapr) = home.map(|home| home.join(".dapr")) else {
+    if !reads_home {
+        return;
+    }
+
+    let home = env.get("HOME").map(PathBuf::from);
+    let Some(home) = home.filter(|home| home.is_absolute()) else {
         return;
     };
+    let dapr = home.join(".dapr");
 
     let file = dapr.join("config.yaml");
     if launch.config.configurations.is_empty() && file.is_file() {
@@ -44,9 +46,10 @@ pub fn add_default_files(launch: &mut NodeLaunch, env: &ProcessEnv, program: Pro
     }
 }
 
-/// Uses the default Configuration, unless it is invalid and has no rules.
+/// Uses the default Configuration, unless it is invalid and has no access rules.
 fn add_configuration(launch: &mut NodeLaunch, file: PathBuf) {
     let config = &mut launch.config;
+    // A file that cannot be read may have rules, too.
     let has_rules = callboard_resources::read_text(&file)
         .ok()
         .is_none_or(|text| callboard_resources::may_have_rules(&text));
@@ -56,19 +59,19 @@ fn add_configuration(launch: &mut NodeLaunch, file: PathBuf) {
         ..config.clone()
     };
 
-    match check_configuration(&candidate)
-        .or_else(|error| if has_rules { Ok(()) } else { Err(error) })
+    if let Err(error) = check_configuration(&candidate)
+        && !has_rules
     {
-        Ok(()) => {
-            launch
-                .implicit_files
-                .extend(candidate.configurations.iter().cloned());
-            config.configurations = candidate.configurations;
-        }
-        Err(error) => launch
+        launch
             .notices
-            .push(format!("~/.dapr/config.yaml is not used: {error:#}")),
+            .push(format!("~/.dapr/config.yaml is not used: {error:#}"));
+        return;
     }
+
+    launch
+        .implicit_files
+        .extend(candidate.configurations.iter().cloned());
+    config.configurations = candidate.configurations;
 }
 
 /// Uses the valid files of the default resource directory, or all of them if they protect

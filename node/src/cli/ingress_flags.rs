@@ -1,4 +1,4 @@
-//! The flags of the HTTP ingress.
+//! Reads the flags of the HTTP ingress, the API gateway that passes outside requests to apps.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -69,6 +69,7 @@ fn routes(reader: &mut FlagReader<'_>) -> Vec<(String, String)> {
     routes
 }
 
+/// Reads `--ingress-trusted-proxies`. A single address counts as a network of one.
 fn trusted_proxies(reader: &mut FlagReader<'_>) -> Vec<IpNet> {
     let mut networks = Vec::new();
     for value in reader.flags.list("ingress-trusted-proxies") {

@@ -1,13 +1,13 @@
-//! Kubernetes support: the parts of the binary that the Helm chart in `deploy/helm` uses.
+//! Kubernetes support: the parts of the binary that the Helm chart in `deploy/helm/callboard` uses.
 //!
-//! [`injector`] is the webhook that adds a node to the pods of apps; `sidecar` decides what it
-//! adds, and `annotations` reads what the pod requests. [`zone`] finds the zone of a storage node.
-//! [`provisioner`] generates the Secrets. There is no custom resource: Kubernetes itself brings
-//! Secrets and ConfigMaps into the pods.
+//! - [`injector`] is the webhook that adds a node to the pods of apps. It has no rights in
+//!   Kubernetes and reads no Secret.
+//! - `sidecar` decides what the webhook adds, and `annotations` reads what the pod requests.
+//! - [`zone`] finds the zone of a storage node.
+//! - [`provisioner`] generates the Secrets.
 //!
-//! The chart is `deploy/helm/callboard`. Its webhook turns a pod's annotations into a native
-//! sidecar (`sidecar.rs`). It has no rights and reads no Secret. The ingress has gateways of its
-//! own.
+//! There is no custom resource: Kubernetes itself brings Secrets and ConfigMaps into the pods. The
+//! ingress runs on gateway nodes of its own.
 
 mod annotations;
 pub mod injector;

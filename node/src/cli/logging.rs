@@ -2,9 +2,9 @@
 //!
 //! The process has one subscriber, which is set at the start. `CALLBOARD_LOG` takes a filter such
 //! as `info,callboard_raft=debug` and replaces `--log-level`. Lines go to stderr, so that stdout
-//! has only the app's output. Under Dapr's names they go to stdout, where scripts for Dapr read
-//! them. If a line cannot be written, for example because a pipe was closed, it is dropped and the
-//! node continues.
+//! has only the app's output. If the binary is called `dapr` or `daprd`, they go to stdout, where
+//! scripts for Dapr read them. If a line cannot be written, for example because a pipe was closed,
+//! it is dropped and the node continues.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -164,9 +164,10 @@ struct PrefixedWriter(Arc<str>);
 
 impl Write for PrefixedWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let Self(prefix) = self;
         io::stderr()
             .lock()
-            .write_all(&[self.0.as_bytes(), line].concat())?;
+            .write_all(&[prefix.as_bytes(), line].concat())?;
         Ok(line.len())
     }
 

@@ -2,8 +2,8 @@
 //!
 //! They are where Dapr's launcher puts them, in `.dapr/logs` of each app's directory, with new
 //! files for each start. The console shows the output of the apps, with the app's name before each
-//! line. From the nodes it shows only warnings and errors, because other lines of several nodes
-//! would hide the output of the apps.
+//! line. From the nodes it shows by default only warnings and errors, because other lines of
+//! several nodes would hide the output of the apps.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -30,13 +30,13 @@ pub fn redirect_to_files(launch: &mut NodeLaunch, now: u64) {
         ));
     }
 
-    let file = |destination: LogDestination, kind: &str| {
+    let file_for = |destination: LogDestination, kind: &str| {
         let has_file = destination != LogDestination::Console && created.is_ok();
         has_file.then(|| log_file_path(&plan.directory, &app_id, kind, now))
     };
 
     if let Some(child) = &mut launch.child {
-        let file = file(plan.app, "app");
+        let file = file_for(plan.app, "app");
         let is_shown = plan.app != LogDestination::File || file.is_none();
         child.output = AppOutput::Lines(LineOutput {
             prefix: is_shown.then(|| format!("== APP - {app_id} == ")),
@@ -44,7 +44,7 @@ pub fn redirect_to_files(launch: &mut NodeLaunch, now: u64) {
         });
     }
 
-    let file = file(plan.node, "daprd");
+    let file = file_for(plan.node, "daprd");
     let is_shown = plan.node != LogDestination::File || file.is_none();
     launch.log.shared_console = Some(LogLabel {
         prefix: format!("== DAPR - {app_id} == "),

@@ -1,4 +1,4 @@
-//! Turns a help page into text for a terminal or a pipe. Pure.
+//! Turns a Markdown page of `callboard help` into text for a terminal or a pipe.
 //!
 //! Paragraphs and tables are fitted to the width. Code is never broken, so a user can copy it. A
 //! link to another page becomes the command that prints it. Without styles, headings are underlined
@@ -42,7 +42,9 @@ pub fn render(page: &str, screen: Option<TerminalScreen>) -> String {
         has_styles: screen.is_some_and(|screen| screen.has_styles),
         ..MarkdownWriter::default()
     };
-    Parser::new_ext(page, Options::ENABLE_TABLES).for_each(|event| writer.handle_event(event));
+    for event in Parser::new_ext(page, Options::ENABLE_TABLES) {
+        writer.handle_event(event);
+    }
     writer.out.trim_end().to_owned() + "\n"
 }
 
@@ -54,6 +56,7 @@ struct MarkdownWriter {
     out: String,
     /// The text of the open block or cell.
     text: StyledText,
+    /// The styles of the open elements. The last one applies.
     styles: Vec<TextStyle>,
     /// The number of the next item of each open list, or `None` for a list with bullets.
     lists: Vec<Option<u64>>,
@@ -97,8 +100,9 @@ impl MarkdownWriter {
             Tag::Item => {
                 self.marker = match self.lists.last_mut() {
                     Some(Some(number)) => {
+                        let marker = format!("{number}. ");
                         *number += 1;
-                        format!("{}. ", *number - 1)
+                        marker
                     }
                     Some(None) | None => "- ".to_owned(),
                 };
@@ -155,6 +159,8 @@ impl MarkdownWriter {
             .extend(styled(&format!("{quote}{code}{quote}"), TextStyle::Code));
     }
 
+    /// Appends the target of a link to its text: a URL as it is, and a help page as the command
+    /// that prints it. If the text only names that page, the command replaces it.
     fn end_link(&mut self) {
         let Some((target, start)) = self.link.take() else {
             return;
@@ -229,11 +235,15 @@ impl MarkdownWriter {
                     .map(|width| vec![('-', TextStyle::Plain); *width])
                     .collect();
                 self.write_row(&rules, &widths);
-                body.iter().for_each(|row| self.write_row(row, &widths));
+                for row in body {
+                    self.write_row(row, &widths);
+                }
             }
-            None => body
-                .iter()
-                .for_each(|row| self.write_stacked_row(titles, row)),
+            None => {
+                for row in body {
+                    self.write_stacked_row(titles, row);
+                }
+            }
         }
         self.write_empty_line();
     }

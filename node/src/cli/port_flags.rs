@@ -1,4 +1,7 @@
-//! The flags of ports.
+//! Reads the flags for the node's ports, and reports ports that are given twice.
+//!
+//! The defaults depend on the name of the binary: `callboard`, `dapr` or `daprd`. A fixed port must
+//! be free, while a preferred one falls back to any free port.
 
 use callboard_config::{
     AppConfig, HttpConfig, IngressConfig, PortChoice, PortConfig, RegistryConfig,
@@ -7,7 +10,8 @@ use callboard_os::program_name::ProgramName;
 
 use super::flag_reader::FlagReader;
 
-/// `daprd` derives the default port for other nodes from the app id, within this range.
+/// `daprd` derives the default peer port, to which other nodes connect, from the app id, within
+/// this range.
 pub const DAPRD_PEER_PORTS: std::ops::Range<u16> = 47300..49348;
 
 pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig) -> PortConfig {
@@ -29,11 +33,12 @@ pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig)
     };
     let metrics_port = reader.port("metrics-port").or(default_metrics);
     let console = match reader.program {
-        // File permissions protect Unix sockets. A port would open the cluster API to all
-        // users of the machine.
+        // The user has chosen Unix sockets, which file permissions protect. A default console port
+        // would open the cluster API to all users of the machine.
         _ if http_config.unix_dir.is_some() => None,
         ProgramName::Callboard => default.console,
-        // Dapr has no such port, so an app that was written for it may use any number.
+        // Dapr has no console port, so an app that was written for Dapr may itself use the default
+        // number. Take any free port.
         ProgramName::Dapr | ProgramName::Daprd => Some(PortChoice::preferred(0)),
     };
     let console = reader.port("console-port").or(console);

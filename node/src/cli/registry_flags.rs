@@ -1,4 +1,4 @@
-//! The flags of the service registry.
+//! Reads the flags of the service registry, which serves clients of ServiceComb and Nacos.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -12,7 +12,7 @@ use callboard_types::RegistryQuotas;
 
 use super::flag_reader::FlagReader;
 
-/// The registry's ports: for services, and for configuration.
+/// `--registry-port` takes one port for services, and optionally one for configuration.
 const MAX_PORTS: usize = 2;
 /// Clients of Nacos add this to the port in their settings, and speak gRPC there.
 const NACOS_GRPC_OFFSET: u16 = 1_000;
@@ -85,6 +85,7 @@ pub fn read(reader: &mut FlagReader<'_>) -> RegistryConfig {
     }
 }
 
+/// Reads `--registry-engine-ports`, which has the form `FIRST-LAST`.
 fn engine_ports(reader: &mut FlagReader<'_>) -> Option<RangeInclusive<u16>> {
     let bounds = reader.flags.text("registry-engine-ports")?.split_once('-');
     let ports =
@@ -99,6 +100,7 @@ fn engine_ports(reader: &mut FlagReader<'_>) -> Option<RangeInclusive<u16>> {
     ports
 }
 
+/// Reads `--nacos-port`, and returns the HTTP port and the gRPC port that follows from it.
 fn nacos_ports(reader: &mut FlagReader<'_>) -> Option<[PortChoice; 2]> {
     let values = reader.flags.list("nacos-port");
     let http = values
@@ -153,6 +155,7 @@ fn quotas(reader: &mut FlagReader<'_>) -> RegistryQuotas {
     quotas
 }
 
+/// Reads a flag whose values have the form `NAME=VALUE`.
 fn properties(reader: &mut FlagReader<'_>, flag: &'static str) -> BTreeMap<String, String> {
     let mut properties = BTreeMap::new();
     for entry in reader.flags.list(flag) {
@@ -178,9 +181,9 @@ fn scope(reader: &mut FlagReader<'_>) -> RegistryScope {
     let parts: Vec<String> = text.split('/').map(str::to_owned).collect();
     match <[String; 4]>::try_from(parts) {
         Ok([domain, project, application, environment])
-            if ![&domain, &project, &application]
-                .iter()
-                .any(|part| part.is_empty())
+            if !domain.is_empty()
+                && !project.is_empty()
+                && !application.is_empty()
                 && validate::environment(&environment).is_ok() =>
         {
             RegistryScope {
@@ -199,6 +202,7 @@ fn scope(reader: &mut FlagReader<'_>) -> RegistryScope {
     }
 }
 
+/// Reads whether the registry requires a login. Without the flag, the cluster keeps its setting.
 fn accounts(reader: &mut FlagReader<'_>) -> AccountsConfig {
     if !reader.flags.has("registry-accounts") {
         if reader.flags.has("registry-root-password") {

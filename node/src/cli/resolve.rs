@@ -1,10 +1,12 @@
 //! Merges flags, environment and defaults into [`Config`], and reports all errors together.
 //!
-//! Pure: the command line and the environment are arguments, and nothing is opened or bound. A flag
+//! The command line and the environment are arguments, and nothing is opened or bound. A flag
 //! has priority over the environment, and the environment over the default. The three names of the
 //! binary have different defaults. `daprd` uses fixed ports on all interfaces and requires an app
 //! id, as the original does. `dapr` uses free ports on the loopback address. `callboard` uses its
 //! default ports on the loopback address, or free ones if they are taken.
+//!
+//! `app_flags`, `log_flags` and `store_flags` read the flags of their topics.
 
 mod app_flags;
 mod log_flags;
@@ -41,7 +43,7 @@ use super::{
 /// The allowed values for the largest header block of a request.
 const READ_BUFFER_RANGE: std::ops::RangeInclusive<u64> = 1 << 10..=16 << 20;
 
-/// Whether all addresses in a list are of this machine.
+/// Whether all addresses in a comma-separated list are loopback addresses.
 fn is_on_this_machine(addresses: &str) -> bool {
     addresses.split(',').map(str::trim).all(|address| {
         cluster_flags::is_loopback_host(address.rsplit_once(':').map_or(address, |(host, _)| host))
@@ -55,6 +57,7 @@ pub struct NodeLaunch {
     /// directory is locked.
     pub config: Config,
     pub data: data_dir::DataDirChoice,
+    /// The command of the app, if the node starts the app itself.
     pub child: Option<app_process::AppCommand>,
     pub log: logging::LogSettings,
     /// The log files and destinations, if the app belongs to a run file.
@@ -158,7 +161,8 @@ fn read_config(
     let metrics_listen = metrics_listen(reader, &http);
 
     let data = choose_data_dir(reader, &cluster, &node_name, &join, advertise.as_deref());
-    // A project may export the name of its cluster for all commands, also for its tests.
+    // A cluster name from the environment does not count: a project may export it for all commands,
+    // and the ephemeral nodes of its tests must not join that cluster.
     let names_cluster = !join.is_empty() || reader.flags.is_explicit("cluster");
 
     let base = Config::new(&app_id);
@@ -284,8 +288,8 @@ fn run_template(reader: &FlagReader<'_>) -> Option<RunTemplate> {
         })
 }
 
-/// Reads the certificate of the APIs. An empty flag is an error: the node would take the operator's
-/// token in clear text.
+/// Reads the certificate of the APIs. An empty flag is an error: the node would otherwise receive
+/// the operator's token in clear text.
 fn api_tls(reader: &mut FlagReader<'_>) -> Option<ServerCertificate> {
     for flag in ["api-tls-cert", "api-tls-key"] {
         if reader.flags.is_blank(flag) {
@@ -313,6 +317,7 @@ fn warn_blank_variables(reader: &mut FlagReader<'_>) {
     }
 }
 
+/// Notes for the log which of the given flags are accepted only for compatibility with Dapr.
 fn report_ignored_flags(reader: &mut FlagReader<'_>) {
     let used = FLAGS
         .iter()
@@ -329,7 +334,9 @@ fn report_ignored_flags(reader: &mut FlagReader<'_>) {
         .flags
         .text("placement-host-address")
         .filter(|address| !is_on_this_machine(address));
-    if let (Some(address), false) = (placement, reader.flags.has("join")) {
+    if let Some(address) = placement
+        && !reader.flags.has("join")
+    {
         reader.notices.push(format!(
             "no node asks {address}: for nodes on other machines or in other containers to find \
              each other, give each of them --join and the address of one"
@@ -351,6 +358,9 @@ fn role(reader: &mut FlagReader<'_>) -> Option<NodeRole> {
 }
 
 fn http(reader: &mut FlagReader<'_>) -> HttpConfig {
+    const KIB: u64 = 1 << 10;
+    const MIB: u64 = 1 << 20;
+
     let listen = reader
         .addresses("dapr-listen-addresses")
         .unwrap_or_else(|| match reader.program {
@@ -370,11 +380,12 @@ fn http(reader: &mut FlagReader<'_>) -> HttpConfig {
         Some(_) | None => Vec::new(),
     };
 
+    // Dapr's older flags take a plain number: of KiB for the buffer, and of MiB for the body.
     let read_buffer = reader.size_or_legacy(
         "read-buffer-size",
         "dapr-http-read-buffer-size",
-        1 << 10,
-        4 << 10,
+        KIB,
+        4 * KIB,
     );
     if !READ_BUFFER_RANGE.contains(&read_buffer) {
         reader.errors.add(
@@ -382,12 +393,8 @@ fn http(reader: &mut FlagReader<'_>) -> HttpConfig {
             "give a size from 1Ki to 16Mi",
         );
     }
-    let max_body = reader.size_or_legacy(
-        "max-body-size",
-        "dapr-http-max-request-size",
-        1 << 20,
-        4 << 20,
-    );
+    let max_body =
+        reader.size_or_legacy("max-body-size", "dapr-http-max-request-size", MIB, 4 * MIB);
 
     HttpConfig {
         listen,
@@ -413,10 +420,11 @@ fn shutdown(reader: &mut FlagReader<'_>) -> ShutdownConfig {
     let block = reader.duration("dapr-block-shutdown-duration", Duration::ZERO);
     ShutdownConfig {
         grace: Duration::from_secs(grace),
-        block: Some(block).filter(|block| !block.is_zero()),
+        block: (!block.is_zero()).then_some(block),
     }
 }
 
+/// Reads the rules that decide which overdue firings of a reminder are still delivered.
 fn missed_firings(reader: &mut FlagReader<'_>) -> String {
     let rules = reader.flags.list("missed-firings").join(",");
     if !missed::is_valid_rule_list(&rules) {

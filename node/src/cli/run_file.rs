@@ -6,6 +6,9 @@
 //! are listed in the order in which they need each other, so each app is started when the one
 //! before it responds. All apps end with this process, and this process ends when the last app has
 //! ended.
+//!
+//! `parse` reads the file, `variables` keeps the values of variables as they were written, and
+//! `start` waits for an app to respond.
 
 mod parse;
 mod start;
@@ -36,7 +39,7 @@ pub use parse::{MAX_APPS, parse_apps};
 
 /// How long each node may drain. The node's own limit is shorter.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Under the name `dapr`, these ports are free ones if the file does not set them.
+/// If the binary is called `dapr`, each of these flags that the file does not set gets a free port.
 const PORT_FLAGS: &[&str] = &[
     "dapr-http-port",
     "dapr-grpc-port",
@@ -56,10 +59,11 @@ pub struct RunFileArgs {
     check: Option<String>,
     /// The given flags of [`FORWARDED_FLAGS`] with their values. Passed to each `run`.
     forwarded: Vec<String>,
-    /// Other given flags that protect nothing. They have no effect, since the file has the flags of
-    /// each app.
+    /// The other given flags that are safe to ignore. They have no effect, since the file has the
+    /// flags of each app.
     ignored: Vec<String>,
-    /// Errors for other given flags that may protect something. They prevent the start.
+    /// Errors for given flags that may matter for security or data. Ignoring such a flag would be
+    /// unsafe, so it prevents the start.
     refused: UsageErrors,
 }
 
@@ -231,7 +235,9 @@ pub async fn run(
     let mut exit_code = 0;
     while let Some(code) = nodes.join_next().await {
         let code = code.unwrap_or(1);
-        exit_code = if exit_code == 0 { code } else { exit_code };
+        if exit_code == 0 {
+            exit_code = code;
+        }
     }
     Ok(exit_code)
 }
@@ -245,18 +251,12 @@ fn print_line(line: &str) {
 impl RunFileApp {
     /// Requests a free port for each port that the entry does not set.
     fn use_free_ports(&mut self) {
-        let is_unset = |port: &&&str| {
-            !self
-                .flags
-                .iter()
-                .any(|flag| flag.starts_with(&format!("--{port}=")))
-        };
-        let free: Vec<_> = PORT_FLAGS
-            .iter()
-            .filter(is_unset)
-            .map(|port| format!("--{port}=0"))
-            .collect();
-        self.flags.extend(free);
+        for port in PORT_FLAGS {
+            let prefix = format!("--{port}=");
+            if !self.flags.iter().any(|flag| flag.starts_with(&prefix)) {
+                self.flags.push(format!("--{port}=0"));
+            }
+        }
     }
 
     fn log_directory(&self) -> PathBuf {

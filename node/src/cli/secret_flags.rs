@@ -1,4 +1,5 @@
-//! Flags about secret stores: that of Kubernetes, and the stand-in for those of other services.
+//! Reads the flags about secret stores: the store of Kubernetes, and the stand-in (environment
+//! variables or a file) for each store that the node cannot reach.
 
 use callboard_config::secrets::{SecretsConfig, SecretsStandIn};
 

@@ -103,7 +103,7 @@ pub(super) fn prepare(
 }
 
 /// Takes the node's name from its data directory. The name differs from the configured one if
-/// another running node has that.
+/// another running node already has the configured name.
 fn adopt_node_name(config: &mut Config, data: &data_dir::HeldDataDir) {
     let Some(name) = data.node_name() else {
         return;
@@ -149,7 +149,8 @@ fn fall_back_to_ephemeral(launch: &mut resolve::NodeLaunch) {
     let holds_data = match launch.config.role {
         Some(NodeRole::Storage) => true,
         Some(NodeRole::Gateway) => false,
-        // This is the directory of a node with `--join` or `--bootstrap-expect`.
+        // Only a node with `--join` or `--bootstrap-expect` gets this kind of directory, and such a
+        // node may hold replicas.
         None => matches!(launch.data, DataDirChoice::Default { .. }),
     };
 
@@ -182,10 +183,9 @@ pub(super) fn log_notices(launch: &resolve::NodeLaunch) {
     for notice in &launch.notices {
         tracing::warn!("{notice}");
     }
-    launch
-        .remarks
-        .iter()
-        .for_each(|remark| tracing::info!("{remark}"));
+    for remark in &launch.remarks {
+        tracing::info!("{remark}");
+    }
     if !launch.implicit_files.is_empty() {
         let files: Vec<_> = launch
             .implicit_files
@@ -235,7 +235,8 @@ pub(super) fn resolve_launch(
             .notices
             .extend(cluster_flags::apply_configured_mtls(&mut launch.config));
     }
-    // A user who names a directory for data expects `callboard` to use it. Dapr starts without one.
+    // A user who sets `XDG_DATA_HOME` expects `callboard` to store its data there, so it gets no
+    // fallback. Under Dapr's program names the node must start anyway, as Dapr does.
     if program != ProgramName::Callboard || env.get("XDG_DATA_HOME").is_none() {
         fall_back_to_ephemeral(&mut launch);
     }
@@ -266,12 +267,11 @@ fn discovery_entry(
     let socket = socket
         .map(|path| format!("{UNIX_SOCKET_PREFIX}{}", path.display()))
         .unwrap_or_default();
-    let local = tcp_address.map_or(socket, |tcp_address| {
-        match tcp_address.ip().is_unspecified() {
-            true => format!("127.0.0.1:{}", tcp_address.port()),
-            false => tcp_address.to_string(),
-        }
-    });
+    let http_address = match tcp_address {
+        Some(address) if address.ip().is_unspecified() => format!("127.0.0.1:{}", address.port()),
+        Some(address) => address.to_string(),
+        None => socket,
+    };
 
     let pid = std::process::id();
     RunningNode {
@@ -288,7 +288,7 @@ fn discovery_entry(
         peer_port: listeners.ports.peer,
         metrics_port: listeners.ports.metrics,
         app_port: config.app.as_ref().map(|app| app.port),
-        http_address: local,
+        http_address,
         command: child.map(app_process::AppCommand::text).unwrap_or_default(),
         data_dir: data.path().to_owned(),
         app_log: child

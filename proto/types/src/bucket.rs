@@ -1,4 +1,5 @@
-//! Where general state is stored: the keys of one store with the same prefix are a *bucket*.
+//! Where the values of the state API are stored: the keys of one store with the same prefix are a
+//! *bucket*.
 //!
 //! A bucket is in one partition, as an actor is, so that a transaction in it is one command of one
 //! log. Its key has the form of an actor's key, in a namespace of its own that follows the actors'
@@ -16,7 +17,7 @@ use crate::{ActorKey, is_topic_namespace};
 /// Separates the parts of a key.
 const END: char = '\0';
 
-/// The store of the ingress's OAuth tokens. No component can have this name. Its values have API
+/// The store of the ingress's OAuth tokens. No component can have this name. Its values contain API
 /// keys.
 pub const OAUTH_STORE: &str = "@oauthTokens";
 /// The store of the values that flows of the ingress write into key value maps. No component can
@@ -102,11 +103,11 @@ impl StateBucket {
 
     /// Parses a bucket from its storage key. Returns `None` for the key of an actor, or of pub/sub.
     pub fn from_storage_key(key: &ActorKey) -> Option<Self> {
-        let namespace = key
-            .namespace
-            .strip_suffix(END)
-            .filter(|_| !is_topic_namespace(&key.namespace))?
-            .to_owned();
+        if is_topic_namespace(&key.namespace) {
+            return None;
+        }
+
+        let namespace = key.namespace.strip_suffix(END)?.to_owned();
         let (prefix, partition_key) = key.actor_id.split_once(END)?;
 
         Some(Self {
@@ -152,8 +153,8 @@ pub fn is_bucket_namespace(namespace: &str) -> bool {
     namespace.ends_with(END)
 }
 
-/// Whether the values under this key are secrets. A reader does not see them, and only an encrypted
-/// backup has them.
+/// Whether the values under this key are secrets. A user with read-only access does not see them,
+/// and only an encrypted backup has them.
 pub fn has_secret_values(key: &ActorKey) -> bool {
     is_bucket_namespace(&key.namespace)
         && [OAUTH_STORE, MAPS_STORE, CACHES_STORE].contains(&&*key.actor_type)

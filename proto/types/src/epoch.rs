@@ -1,8 +1,8 @@
 //! Epochs and fencing tokens: numbers that keep a superseded owner or host from having an effect.
 //!
-//! An epoch is the number of a *claim* that a partition's state machine has applied. It is never
-//! compared with a Raft term. A fencing token names one activation of one actor under one epoch. It
-//! is sent with every dispatch and write, and the receiver compares it.
+//! An epoch is the number of a *claim*, the log entry by which a node becomes the owner of a
+//! partition. It is never compared with a Raft term. A fencing token names one activation of one
+//! actor under one epoch. It is sent with every dispatch and write, and the receiver compares it.
 //!
 //! A fencing token is the *sequencer* of Burrows, "The Chubby Lock Service for Loosely-Coupled
 //! Distributed Systems", 2006, section 2.4.

@@ -1,4 +1,4 @@
-//! The storage location of the idempotency keys that an actor or a shard has used.
+//! The storage location of the idempotency keys that an actor or a topic shard has used.
 //!
 //! They are state rows, so snapshots and backups carry them. Like those of pub/sub, their namespace
 //! ends with two NULs, so no request for actors or state reaches them. The suffix is part of the

@@ -94,7 +94,7 @@ macro_rules! random_id {
 
 random_id!(
     /// A node. Its id is random and created with its data directory. If the directory is wiped, the
-    /// node gets another id.
+    /// node gets a new id.
     NodeId, u64, "16"
 );
 random_id!(
@@ -104,7 +104,7 @@ random_id!(
 );
 random_id!(
     /// One cluster. The node that forms the cluster creates the random id. Nodes refuse messages
-    /// with another id.
+    /// with a different id.
     ClusterId, u128, "32"
 );
 

@@ -4,14 +4,20 @@
 //! an [`Epoch`] has no arithmetic but "the next one"; an [`ErrorClass`] says what may have
 //! happened. This crate must stay small: a type that only one crate needs belongs to that crate.
 //!
+//! `ids`, `epoch` and `reentrancy` have identities and tokens, and `partition` maps keys to
+//! partitions. `bucket`, `topic`, `idempotency` and `reserved` say how data other than actors is
+//! stored under actor keys. The rest are small values: times, delays, error classes, policies,
+//! quotas and topic wildcards.
+//!
 //! # Guarantees
 //!
 //! - No request of the state API reaches the node's own rows (`bucket.rs`, checked in
 //!   `node/blocks/stores/src/state/operations.rs`).
 //! - Only the workflow service, restores and imports write the rows of workflows (`reserved.rs`,
 //!   checked in `node/blocks/actors/server/src/router.rs`).
-//! - A companion is in the partition of its primary, and is not written if that is rejected
-//!   (`partition.rs`; `raft/machine/src/partition/apply.rs`, `apply_batch`).
+//! - A *companion*, which has index rows about an actor, is in the partition of that actor, and is
+//!   not written if the actor's write is rejected (`partition.rs`;
+//!   `raft/machine/src/partition/apply.rs`, `apply_batch`).
 
 mod backoff;
 pub mod bucket;

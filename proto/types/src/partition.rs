@@ -39,8 +39,9 @@ pub fn key_hash(namespace: &str, actor_type: &str, actor_id: &str) -> u64 {
     hasher.digest()
 }
 
-/// The hash that chooses the partition. A shard has its number as its hash. Marks, idempotency keys
-/// and companions have the hash of their actor or shard, so no split separates them.
+/// The hash that chooses the partition. A topic shard has its number as its hash. Rows that belong
+/// to an actor or shard (its marks of seen events, idempotency keys and companion index rows) have
+/// the hash of that actor or shard, so no split separates them.
 fn placement_hash(key: &ActorKey) -> u64 {
     let [namespace, actor_type, actor_id] = key.primary();
     let namespace = target_namespace(namespace);
@@ -146,11 +147,11 @@ impl PartitionMap {
     /// The lowest number of equal partitions that is at least `min_count`, as far as the cluster
     /// can reach it.
     pub fn doubled_to(self, min_count: u32) -> u32 {
-        self.initial_count
-            * min_count
-                .min(self.max_count())
-                .div_ceil(self.initial_count)
-                .next_power_of_two()
+        let factor = min_count
+            .min(self.max_count())
+            .div_ceil(self.initial_count)
+            .next_power_of_two();
+        self.initial_count * factor
     }
 
     /// The keys that the partition has.
@@ -175,6 +176,8 @@ impl PartitionMap {
     /// The range that has the rows of an actor, a bucket or a shard.
     pub fn range_for(self, key: &ActorKey) -> HashRange {
         let modulus = self.next_to_split().modulus;
+        // Hash as if all partitions of this round had split. If that names a child that does not
+        // exist yet, its parent has the key.
         let number = (placement_hash(key) % u64::from(2 * modulus)) as u32;
         self.range(PartitionId(if number < self.count {
             number

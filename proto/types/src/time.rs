@@ -1,7 +1,8 @@
 //! Instants of the wall clock, as in commands and records.
 //!
 //! Microseconds since the Unix epoch in an `i64`: sub-millisecond due times are kept, and the year
-//! 2552 of the Dapr examples fits (nanoseconds would end in 2262). The shell reads the clock.
+//! 2552 of the Dapr examples fits (nanoseconds would end in 2262). Nothing here reads a clock:
+//! callers pass the time in.
 
 use std::time::Duration;
 

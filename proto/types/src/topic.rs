@@ -87,7 +87,8 @@ impl ShardKey {
     /// Parses a shard from its storage key. Returns `None` if the key is not that of a shard.
     pub fn from_storage_key(key: &ActorKey) -> Option<Self> {
         let number = shard_number(&key.namespace, &key.actor_id)?;
-        let (pubsub, name) = key.actor_id.rsplit_once('\0')?.0.split_once('\0')?;
+        let (topic, _number) = key.actor_id.rsplit_once('\0')?;
+        let (pubsub, name) = topic.split_once('\0')?;
         Some(Self {
             topic: TopicKey::new(key.actor_type.clone(), pubsub, name),
             number,
@@ -113,7 +114,8 @@ pub fn shard_number(namespace: &str, id: &str) -> Option<u32> {
     if namespace != SHARDS_NAMESPACE {
         return None;
     }
-    id.rsplit_once('\0')?.1.parse().ok()
+    let (_topic, number) = id.rsplit_once('\0')?;
+    number.parse().ok()
 }
 
 /// Whether a subscription to `pattern` gets the events of `topic`. A `*` at the end stands for one
@@ -126,8 +128,8 @@ pub fn covers(pattern: &str, topic: &str) -> bool {
     }
 }
 
-/// The key under which an actor's marks of seen events are stored. They are in the partition of the
-/// actor.
+/// The key under which an actor's *marks* are stored: the last event of each shard that it has
+/// handled, by which it detects repetitions. They are in the partition of the actor.
 pub fn marks_storage_key(actor: &ActorKey) -> ActorKey {
     ActorKey {
         namespace: format!("{}{MARKS_SUFFIX}", actor.namespace).into(),

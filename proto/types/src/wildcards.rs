@@ -1,5 +1,5 @@
-//! The wildcards of other brokers. They stand for whole levels of a name, such as the three of
-//! `dev/7/temp`.
+//! The wildcards of other brokers. They stand for whole levels of a name, such as the three levels
+//! of `dev/7/temp`.
 //!
 //! The owner of a shard does not know the Component of a subscription. So a stored pattern names
 //! its syntax, as in `mqtt(dev/+/temp)`. That form is part of the disk format.
@@ -70,23 +70,28 @@ impl WildcardSyntax {
 
     /// Whether the filter matches the name. The work is at most the product of their lengths.
     pub fn matches(self, filter: &str, name: &str) -> bool {
+        // In MQTT, a leading wildcard does not match system topics such as `$SYS/...`.
         if self == Self::MQTT && name.starts_with('$') && !filter.starts_with('$') {
             return false;
         }
 
-        // An empty text has no level.
-        let mut filter_levels = filter
-            .split(self.separator)
-            .skip(usize::from(filter.is_empty()));
-        let mut name_levels = name
-            .split(self.separator)
-            .skip(usize::from(name.is_empty()));
+        let mut filter_levels = filter.split(self.separator);
+        let mut name_levels = name.split(self.separator);
+
+        // An empty text has no level, but `split` yields one empty part for it.
+        if filter.is_empty() {
+            filter_levels.next();
+        }
+        if name.is_empty() {
+            name_levels.next();
+        }
 
         // Where to try again, when the last wildcard for many levels must take one more.
         let mut backtrack = None;
         loop {
             let next = filter_levels.next();
             if next == Some(self.multi_level) {
+                // With NATS, this wildcard takes at least one level.
                 if self == Self::NATS && name_levels.next().is_none() {
                     return false;
                 }

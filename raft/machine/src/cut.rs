@@ -1,5 +1,5 @@
-//! A consistent cut of several logs: if one write was acknowledged before another was sent, a cut
-//! with the second has the first.
+//! A consistent cut of several logs, for backups: one end position per log, such that if one write
+//! was acknowledged before another was sent, a cut with the second has the first.
 //!
 //! A coordinator takes three steps. It begins each when all leaders have responded to the one
 //! before.
@@ -9,10 +9,10 @@
 //! 3. Each leader records its last applied entry, ends the hold, and has a quorum confirm the same
 //!    term again.
 //!
-//! Between steps 2 and 3 there is a moment at which all holds last. Every write in the cut was sent
-//! before that moment, because it has passed its leader before the hold. Every write that was
-//! acknowledged before that moment is in the cut, because its leader had applied it. So the rule
-//! holds, and no clocks are compared.
+//! Between steps 2 and 3 there is a moment at which all holds are in force. Every write in the cut
+//! was sent before that moment, because it has passed its leader before the hold. Every write that
+//! was acknowledged before that moment is in the cut, because its leader had applied it. So the
+//! rule holds, and no clocks are compared.
 //!
 //! A hold ends by itself, because the coordinator may fail. The cut is then void, as it is after a
 //! change of a leader.
@@ -34,7 +34,8 @@ pub struct LeaderMark {
     pub term: u64,
     /// The log index of the entry.
     pub index: u64,
-    /// The modulus of the partition at that entry. `None`: it has never split.
+    /// The modulus of the partition's class of hashes at that entry, which doubles with each split.
+    /// `None`: it has never split.
     pub modulus: Option<u32>,
     /// The entry of its parent's log after which this log begins. `None`: it has no parent.
     pub forked_at: Option<u64>,
@@ -58,6 +59,7 @@ impl<T: Copy + Ord> ProposalHolds<T> {
     /// Holds proposals back for a cut, no longer than `until`. Returns false if there are too many
     /// holds.
     pub fn begin(&mut self, cut: u64, now: T, until: T) -> bool {
+        // Called only to remove the expired holds.
         self.held_until(now);
         let has_capacity = self.deadlines.len() < MAX_HOLDS;
         if has_capacity {
@@ -73,7 +75,8 @@ impl<T: Copy + Ord> ProposalHolds<T> {
         self.deadlines.values().min().copied()
     }
 
-    /// Ends a hold. True only if no proposal has passed since it began.
+    /// Ends a hold. Returns false if it was already removed as expired, so that a proposal may have
+    /// passed.
     pub fn end(&mut self, cut: u64) -> bool {
         self.deadlines.remove(&cut).is_some()
     }
@@ -95,7 +98,7 @@ pub fn cut_ends(
 }
 
 /// Whether the logs of a cut have each key exactly once. They do not if a partition has split, and
-/// its child has had no leader in time. `map` is any map of the cluster.
+/// its child has had no leader in time. `map` may be from before or after any split.
 pub fn has_all_keys(map: PartitionMap, ends: &BTreeMap<PartitionId, LeaderMark>) -> bool {
     let actor_logs = ends.iter().filter(|(log, _)| log.holds_actors());
     let ranges: Vec<_> = actor_logs

@@ -1,11 +1,12 @@
-//! The rule that decides whether an owner may still act, without a clock or a log.
+//! The rule that decides whether an owner may still act. It reads no clock and no log itself.
 //!
-//! An ownership ends for good when the term of its claim ends, when a later claim is applied, or
-//! when the owner resigns or gives up the leadership. It lapses while no quorum has responded
-//! lately, because the other replicas may have elected another leader. A replica that is the only
-//! voter is its own quorum, so its ownership does not lapse.
+//! An ownership begins with a *claim*, a log entry that starts an epoch. It ends for good when the
+//! term of its claim ends, when a later claim is applied, or when the owner resigns or gives up the
+//! leadership. It lapses while no quorum has responded lately, because the other replicas may have
+//! elected another leader. A replica that is the only voter is its own quorum, so its ownership
+//! does not lapse.
 //!
-//! The shell reads the inputs and checks this rule immediately before each action that a former
+//! The caller reads the inputs and checks this rule immediately before each action that a former
 //! owner must not take.
 //!
 //! Sources: Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File
@@ -19,7 +20,7 @@ use callboard_types::Epoch;
 /// The term and the epoch of an applied claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseTerms {
-    /// The term in which the claim was proposed. It means nothing outside of the group.
+    /// The Raft term in which the claim was proposed. It means nothing outside of the group.
     pub term: u64,
     /// The epoch that the claim began.
     pub epoch: Epoch,

@@ -3,7 +3,7 @@
 //! A machine gets a command from the log, reads its tables, and returns writes, a response and
 //! effects. It has no clock (time is inside the command), no I/O and no randomness, so every
 //! replica computes the same. A committed command never panics: an invalid one gets the response
-//! `Rejected`.
+//! `Rejected`. The I/O is left to the *shell*, the crate `callboard-raft`.
 //!
 //! Debug builds assert the invariants. A restore may bring rows with any content, so an assertion
 //! says what a command does to the rows, and assumes nothing about what they held before.
@@ -50,8 +50,9 @@
 //!   removed by `storage/src/expiry.rs`).
 //! - A delayed event gets one position, and not before it is due
 //!   (`partition/topic_draft/delay.rs`).
-//! - A trim stays behind the slowest group; a backlog keeps its limit; no group needs a retained
-//!   event (`partition/topic_draft/events.rs`; `node/blocks/pubsub/core/src/shard/retention.rs`).
+//! - A trim stays behind the slowest consumer group; a backlog keeps its limit; no group needs a
+//!   retained event (`partition/topic_draft/events.rs`;
+//!   `node/blocks/pubsub/core/src/shard/retention.rs`).
 //! - An actor commits at most one turn for an event (`partition/topic_draft.rs`, checked first in
 //!   `node/blocks/actors/server/src/owner/turn_events.rs`).
 //! - A request with an idempotency key takes effect once; only its caller gets its response; no
@@ -60,8 +61,9 @@
 //!   `node/blocks/pubsub/server/src/broker/keyed.rs`).
 //! - A registry request changes only rows that are as it has read them; repeated, it gets its first
 //!   response (`registry/apply.rs`).
-//! - A backup with a write has all that were acknowledged before it was sent; it gets a manifest
-//!   only when it has all rows (`cut.rs`; `node/blocks/backup/src/driver/open_backup.rs`).
+//! - A backup that contains a write also contains all writes acknowledged before that one was sent;
+//!   it gets a manifest only when it has all rows (`cut.rs`;
+//!   `node/blocks/backup/src/driver/open_backup.rs`).
 //! - No ETag, token of a lock or stamp of an event is given out again, also after a log has lost
 //!   its end (`revision.rs`).
 //! - Nodes write only what the cluster's protocol has; it rises by one command, when all nodes know

@@ -1,4 +1,4 @@
-//! Every limit for the machines' content, on one page.
+//! Every limit for the content of the replicated state machines, on one page.
 //!
 //! There are two kinds. The machine itself enforces some: how many records it keeps, and how long a
 //! text for operators may be. The others limit what a caller sends. The API checks them by
@@ -34,7 +34,7 @@ pub(crate) const MAX_TOPIC_BYTES: usize = 2_048;
 /// The maximum size of a consumer group's name.
 pub(crate) const MAX_GROUP_BYTES: usize = 512;
 /// The maximum size of one event with its metadata. Its row must fit into a command of a restore,
-/// also when it is parked.
+/// also when it is parked (kept after a consumer group has given up on it).
 pub const MAX_EVENT_BYTES: usize = MAX_COMMAND_BYTES - (16 << 10);
 /// The maximum number of consumer groups of all topics of one component, and of one shard. The
 /// machine enforces it.
@@ -47,8 +47,8 @@ pub const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// The maximum size of all responses that one actor keeps with its idempotency keys.
 pub const MAX_KEPT_RESPONSE_BYTES: u64 = 256 << 20;
 
-/// The maximum number of dropped firings that are kept per partition; after that the oldest is
-/// removed.
+/// The maximum number of dropped firings (of reminders, given up by their failure policy) that are
+/// kept per partition; after that the oldest is removed.
 pub const MAX_DROPPED_FIRINGS: u64 = 1_024;
 /// The maximum size of the reason kept with a dropped firing or a parked event; a longer one is
 /// truncated.
@@ -66,7 +66,8 @@ pub const MAX_REPLICAS: u32 = 7;
 pub(crate) const MAX_PLACEMENTS: usize = 2 * MAX_REPLICAS as usize;
 /// The maximum number of registered nodes of a cluster, gateways included.
 pub const MAX_NODES: usize = 4_096;
-/// How many replica ids a lost majority may have given out that the remaining nodes do not know.
+/// How many replica ids are skipped when a cluster recovers from the loss of its majority. That
+/// majority may have given out ids that the remaining nodes do not know.
 pub const REPLICA_IDS_SKIPPED_BY_RECOVERY: u64 = 1 << 20;
 /// The maximum number of actor types registered in the whole cluster.
 pub const MAX_TYPES: usize = 65_536;

@@ -3,6 +3,14 @@
 //! [`apply()`] is the machine. [`PartitionRows`] is what it reads and writes, [`PartitionCommand`]
 //! its input, [`ApplyOutcome`] its output. All state is in the tables: a replica with the same rows
 //! gives the same responses.
+//!
+//! - `command`, `row` and `table` define the input, the rows and the access to them. `memory` keeps
+//!   rows in memory, for tests.
+//! - `check` enforces size limits before a command is proposed.
+//! - `apply` checks epochs and repeats. `draft`, `key_draft` and `topic_draft` stage the changes to
+//!   actors, idempotency keys and topics, so that a command is all or nothing.
+//! - `idempotency` and `topic` have the rows and operations of the latter two.
+//! - `hold` keeps clients away from data that is being restored, and `lineage` records splits.
 
 mod apply;
 mod check;

@@ -1,4 +1,4 @@
-//! The registry group: rows in key order that change by transactions.
+//! The Raft group of the service registry: rows in key order that change by transactions.
 //!
 //! The group does not know what its rows mean. The leader's node reads rows, decides what a request
 //! changes, and proposes the result: which rows must still be as it saw them, and which rows it
@@ -22,7 +22,8 @@ mod memory;
 #[cfg(test)]
 mod apply_test;
 
-/// The lowest first key byte of a large row. Replicas store large rows; followers do not.
+/// The lowest first key byte of a large row. Replicas store large rows; nodes that only keep a copy
+/// of the registry do not.
 pub const LARGE_ROWS_FIRST_BYTE: u8 = 128;
 
 /// Whether only replicas have the row with this key: see [`LARGE_ROWS_FIRST_BYTE`].

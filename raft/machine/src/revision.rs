@@ -1,14 +1,14 @@
 //! Keeps revisions monotonic, even when a log loses entries.
 //!
-//!  ETags, the fencing tokens of locks and the stamps of events
-//! are revisions. The revisions of kie follow the same rule, and each new leader of the registry
-//! counts as a claim.
+//! ETags, the fencing tokens of locks and the stamps of events are revisions. Those of kie
+//! (ServiceComb's configuration API) follow the same rule. A *claim* is the entry by which a leader
+//! becomes a partition's owner; each new leader of the registry counts as one.
 //!
 //! A revision rises by one with each entry of a log. A log may lose its end: by a recovery, a
 //! restore, or an older copy of a data directory. Clients and other partitions then know revisions
 //! that the log does not. A node cannot always tell that this has happened. So each claim of a
-//! partition, each restore and each import skips all revisions that may have been given out: no log
-//! appends more than one entry per microsecond.
+//! partition, each restore and each import skips all revisions that may have been given out. The
+//! clock bounds them, because no log appends more than one entry per microsecond.
 //!
 //! Source: Kulkarni and others, "Logical Physical Clocks", 2014. TCP chooses its first sequence
 //! number for the same reason from a clock (RFC 793, section 3.3).

@@ -1,4 +1,5 @@
-//! Messages about the meta log between nodes: its updates, and the responses to proposals.
+//! Messages about the meta log between nodes: the updates by which a node without a replica follows
+//! it, and the responses to proposals.
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ const RECORD_NAME: &str = "meta update";
 /// The position that a node has reached in the meta log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct MetaLogPosition {
-    /// The recovery generation of the cluster.
+    /// The generation, which rises when the cluster continues without its majority. The same index
+    /// may then name a different entry.
     pub recovery_generation: u64,
     /// The index in the log.
     pub index: u64,
@@ -90,7 +92,7 @@ impl Storable for MetaUpdate {
                     .collect(),
             }),
             MetaUpdate::Snapshot { index, rows } => {
-                let row = |row| {
+                let row_to_proto = |row| {
                     let (table, _, row) = encode_row(row);
                     raft::MetaRow {
                         table: table.into(),
@@ -99,7 +101,7 @@ impl Storable for MetaUpdate {
                 };
                 Update::Snapshot(raft::MetaSnapshot {
                     index: *index,
-                    rows: rows.iter().map(row).collect(),
+                    rows: rows.iter().map(row_to_proto).collect(),
                 })
             }
         };
@@ -117,7 +119,7 @@ impl Storable for MetaUpdate {
         match required("update", update.update).map_err(|reason| corrupt(RECORD_NAME, reason))? {
             Update::Entries(update) => decode_entries(update),
             Update::Snapshot(raft::MetaSnapshot { index, rows }) => {
-                let row = |row: raft::MetaRow| match u8::try_from(row.table) {
+                let row_from_proto = |row: raft::MetaRow| match u8::try_from(row.table) {
                     Ok(table) => decode_row(table, &row.row),
                     Err(_) => Err(Error::Newer {
                         what: RECORD_NAME,
@@ -126,7 +128,10 @@ impl Storable for MetaUpdate {
                 };
                 Ok(MetaUpdate::Snapshot {
                     index,
-                    rows: rows.into_iter().map(row).collect::<Result<_, _>>()?,
+                    rows: rows
+                        .into_iter()
+                        .map(row_from_proto)
+                        .collect::<Result<_, _>>()?,
                 })
             }
         }
@@ -194,6 +199,8 @@ impl Storable for MetaResponse {
     }
 }
 
+/// Converts a rejection. All kinds share the fields of one message, so `stored` also carries
+/// limits.
 fn rejection_to_proto(rejection: &MetaRejection) -> raft::MetaRejection {
     use raft::meta_rejection::Kind;
 

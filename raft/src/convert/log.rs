@@ -24,7 +24,8 @@ stores! {
     StoredMembership => StoredMembership,
 }
 
-/// The first field of [`disk::LogEntry`]. A decoder skips the others without a copy.
+/// The first field of [`disk::LogEntry`]. Decoding an entry as this message skips its other fields
+/// without copying them.
 #[derive(Clone, PartialEq, Message)]
 struct EntryHead {
     #[prost(message, optional, tag = "1")]

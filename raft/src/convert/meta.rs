@@ -114,6 +114,7 @@ impl ToDisk<disk::NodeRecord> for NodeRecord {
             incarnation: self.node_start,
             address: self.address.clone(),
             leaving: self.leaving,
+            // The default weight is stored as 0, which protobuf omits.
             weight: if self.weight == 1 { 0 } else { self.weight },
             protocol: self.protocol,
             wants_name_owners: self.wants_name_owners,

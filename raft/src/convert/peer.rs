@@ -1,4 +1,5 @@
-//! Messages between replicas.
+//! Encodes and decodes the Raft messages between replicas. Each is for one group, except a
+//! *coalesced heartbeat*, which serves all idle groups that two nodes share.
 //!
 //! [`ReplicaRequest`] is a message as its receiver gets it: it is decoded as a whole, and refused
 //! as a whole if any part is not valid. The sender builds the parts (`network`).
@@ -90,8 +91,8 @@ pub enum AppendResponse {
 pub enum SnapshotReceipt {
     /// The sender may send the next step.
     Continue,
-    /// Accepts an offer like `Continue`, and reports that the receiver has already had all or part
-    /// of another snapshot and has not caught up since.
+    /// Accepts a `SnapshotBegin` like `Continue`, and reports that the receiver has already had all
+    /// or part of an earlier snapshot and has not caught up since.
     Replaces,
     /// The receiver's vote, which ends the transfer.
     Vote(Vote),
@@ -429,8 +430,8 @@ fn decode_response(response: raft::Answer) -> Result<ReplicaResponse, Invalid> {
                 In::Accepted(raft::Nothing {}) => Ok(()),
                 In::VoteChanged(vote) => {
                     let actual: Vote = vote.read()?;
-                    // The response does not contain the expected vote, and the sender of the
-                    // request knows it.
+                    // The response omits the expected vote, because the sender of the request knows
+                    // it. `actual` only fills the field.
                     Err(TransferLeaderError::VoteChanged {
                         expected: actual,
                         actual,

@@ -1,4 +1,5 @@
-//! Protobuf conversions for the registry's commands, and for the updates that its followers get.
+//! Protobuf conversions for the service registry's commands, and for the updates that its followers
+//! get. A follower keeps a copy of the registry's rows outside Raft.
 
 use std::sync::Arc;
 

@@ -22,7 +22,8 @@ stores! {
     SnapshotChunk => SnapshotChunk,
 }
 
-/// Where the rows of a replica are in the state store.
+/// Where the rows of a replica are in the state store. A row prefix is a number at the start of
+/// each key, which keeps the rows of different replicas apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaPrefixes {
     /// The row prefix of its values and reminders. The halves of a split share it.
@@ -254,7 +255,7 @@ pub enum SnapshotChunk {
     Rows {
         /// The table of all these rows. The tables come in the order of [`StateTable::ALL`].
         table: StateTable,
-        /// The rows: about 256 KiB at most, unless one row is larger.
+        /// The rows: about 128 KiB at most, unless one row is larger.
         rows: Vec<KeyValue>,
     },
     /// The end of the snapshot, with the number of all rows before it.

@@ -115,6 +115,7 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
             target: *target,
             topic: None,
         }),
+        // `ShareStart` uses the message of `Bind`. The topic tells them apart.
         TopicOp::ShareStart {
             topic,
             group,

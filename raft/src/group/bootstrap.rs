@@ -1,9 +1,9 @@
 //! Forms a cluster of one node in steps that can each be repeated.
 //!
 //! A step checks what exists already and does what is missing: the replica of the meta group, its
-//! first membership, the commands that form the cluster, its row of the table, and then for each
-//! partition its placement, its replica, its first membership and the record of that. After a crash
-//! between two steps, all steps run again.
+//! first membership, the commands that form the cluster, its row of the placement table, and then
+//! for each partition its placement, its replica, its first membership and the record of that.
+//! After a crash between two steps, all steps run again.
 //!
 //! A partition's group is initialised once, by the node that the table gives it to: a replica that
 //! has a membership is not initialised again.
@@ -57,7 +57,7 @@ pub async fn run(
         },
     )
     .await?;
-    // A new cluster has no earlier version to go back to.
+    // A new cluster has no earlier version to go back to, so it uses this node's protocol at once.
     if !inner.meta_state().uses_protocol(protocol) {
         commit(inner, MetaCommand::FinishUpgrade { protocol }).await?;
     }

@@ -1,8 +1,10 @@
 //! Serves backups from the replicas of one node: the steps of a cut, pages of rows, and pages of
 //! changes.
 //!
-//! A **log** here is a partition of actors or the registry's group. The meta group takes no part.
-//! `raft/machine/src/cut.rs` explains the steps of a cut.
+//! A **log** here is a partition of actors or the registry's group. The meta group takes no part. A
+//! **cut** is a consistent set of end positions, one for each log; `raft/machine/src/cut.rs`
+//! explains its three steps. The **change ring** keeps the latest applied commands in memory while
+//! a backup runs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +29,8 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Groups {
     /// Runs the first step of a cut. All local replicas keep their changes for `lease` from now on.
-    /// Returns a mark for each log that this node leads with a quorum. The mark covers all that was
-    /// committed before this call.
+    /// Returns a mark (the last applied entry) for each log that this node leads with a quorum. The
+    /// mark covers all that was committed before this call.
     pub async fn prepare_cut(&self, lease: Duration) -> Vec<(PartitionId, LeaderMark)> {
         self.inner.stores.change_ring.renew(lease);
 
@@ -59,7 +61,8 @@ impl Groups {
         }
 
         let marks = ends.into_iter().map(|(log, end, replica)| async move {
-            // Another leader may have acknowledged writes that this replica does not know.
+            // Confirm the leadership again: a newer leader may have acknowledged writes that this
+            // replica does not know.
             let is_confirmed = confirmed_mark(&replica)
                 .await
                 .is_some_and(|mark| mark.term == end.term);
@@ -110,7 +113,8 @@ impl Groups {
     /// be those of a replica that has moved away. If this node does not have the first entry,
     /// `reached` is `after`.
     pub fn backup_commands(&self, log: PartitionId, after: u64, until: u64) -> BackupCommands {
-        // This is read first: an entry is in the ring before it counts as applied.
+        // Read the applied index before the ring. An entry is in the ring before it counts as
+        // applied, so one that arrives in between is not mistaken for a lost one.
         let is_behind = self
             .log_replica(log)
             .is_some_and(|replica| replica.state.applied_index() <= Some(after));

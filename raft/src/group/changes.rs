@@ -11,8 +11,8 @@
 //!
 //! Voters respect a leader's lease, with two exceptions: an election that the leader itself has
 //! asked for, and a voter that has become the only one and elects itself. Before both, this replica
-//! gives up the leadership ([`GroupReplica::stop_leading`]): no owner lease of that term passes
-//! another check.
+//! gives up the leadership ([`GroupReplica::stop_leading`]): no owner lease of that term is valid
+//! from then on.
 //!
 //! # Sources
 //!
@@ -185,13 +185,15 @@ impl GroupReplica {
         if self.must_not_campaign() {
             return Err(ChangeError::Busy(self.group));
         }
+        // The replica has promised a live leader not to help any candidate, itself included.
         if self.promise.lock().holds(tokio::time::Instant::now()) {
             return Ok(());
         }
 
+        let with_pre_vote = true;
         self.raft
             .trigger()
-            .elect(true)
+            .elect(with_pre_vote)
             .await
             .map_err(|error| self.stopped_error(error))
     }
@@ -305,8 +307,12 @@ impl GroupReplica {
             self.wake().await;
             // Former voters stay as learners; the leader removes them when they are not needed any
             // more.
+            let keeps_former_voters = true;
             let outcome = self
-                .wait_for_response(self.raft.change_membership(change.clone(), true))
+                .wait_for_response(
+                    self.raft
+                        .change_membership(change.clone(), keeps_former_voters),
+                )
                 .await;
             outcome
                 .ok_or_else(|| self.stopped_error(CORE_ENDED))?

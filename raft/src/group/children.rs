@@ -1,5 +1,5 @@
 //! Opens the replicas that splits create ([`crate::state::fork`]), and elects their leaders without
-//! delay.
+//! delay. Such a replica is called a *fork* until it is opened.
 //!
 //! The state store has no write-ahead log. So a child is flushed before it can vote, as every new
 //! replica is.
@@ -40,7 +40,8 @@ pub async fn open_on_change(inner: Weak<GroupsInner>, mut changes: watch::Receiv
                     inner.tasks.lock().spawn(campaign(child));
                 }
             }
-            // The node is still needed to vote in its other groups.
+            // Only log corruption, and keep running: the node is still needed to vote in its other
+            // groups.
             Err(error) if error.is_corruption() => {
                 tracing::error!(%error, "this node cannot open the half of a split")
             }
@@ -155,7 +156,7 @@ fn leads_parent(inner: &GroupsInner, child: &GroupReplica) -> bool {
 /// Campaigns repeatedly until the child has a leader. The other nodes open their replicas a moment
 /// later, so the first campaigns may find no voter.
 async fn campaign(child: Arc<GroupReplica>) {
-    // If the replica has ended, so do its campaigns.
+    // An error can be ignored: if the replica has stopped, the loop below ends by itself.
     let _ = child.lead_alone().await;
 
     let mut backoff = Backoff::growing_by_half(INITIAL_BACKOFF, MAX_BACKOFF);

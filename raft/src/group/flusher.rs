@@ -46,6 +46,7 @@ impl FlushPolicy {
             min_purge: 1_024,
         };
 
+        // The simulation flushes and purges much more often, so that short runs cover it.
         match callboard_storage::simulated::engine().and_then(|engine| engine.kept_entries()) {
             None => defaults,
             Some(keep_entries) => Self {
@@ -79,7 +80,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Periodically flushes the state store, and purges the logs of all local replicas.
 pub struct StateFlusher {
     pub db: Arc<dyn StateDb>,
-    /// The log store, whose marks each round syncs.
+    /// The log store. Each round syncs its marks, which record how far each log has come.
     pub log: Arc<MarkedLog>,
     pub meter: Arc<LogMeter>,
     pub policy: FlushPolicy,
@@ -151,7 +152,8 @@ impl StateFlusher {
         let flush = spawn_blocking(move || {
             let clocks = db.view().and_then(|view| shared_rows::clocks(&*view));
             db.flush()?;
-            // If a clock cannot be read, the earlier ones stay. They only remove fewer values.
+            // The clocks of the flushed replicas tell compactions which values have expired. If
+            // they cannot be read, the earlier ones stay, which only removes fewer values.
             clocks.into_iter().for_each(|clocks| db.set_clocks(clocks));
             Ok::<_, Error>(())
         });
@@ -164,7 +166,7 @@ impl StateFlusher {
     }
 
     /// Makes the flushed state openraft's snapshot and purges the log before it. A group that has
-    /// stopped needs neither.
+    /// stopped needs neither. `share` is this log's part of the bytes that all logs may keep.
     async fn purge(&self, replica: &GroupReplica, share: u64) {
         let Some(durable) = replica.state.durable().last else {
             return;
@@ -183,6 +185,7 @@ impl StateFlusher {
         let Some(upto) = durable.index.checked_sub(keep_entries).max(upto_by_size) else {
             return;
         };
+        // Keep what running transfers to other replicas still need, as far as the share allows.
         let upto = replica.transfers.limit_purge(
             upto,
             replica.log.index_before_last_bytes(share),

@@ -55,7 +55,8 @@ impl RefusedData {
     ) -> bool {
         match message {
             ReplicaRequest::Append { request, .. } => {
-                // A new leader reports no commit index until it has committed an entry itself.
+                // A new leader reports no commit index until it has committed an entry itself. So
+                // entries of earlier terms count as backlog, too.
                 let is_inherited = |id: LogId| id.leader_id.term < request.vote.leader_id.term;
                 let is_backlog = |id: LogId| {
                     last < Some(id) && (Some(id) <= request.leader_commit || is_inherited(id))
@@ -123,7 +124,8 @@ fn adds_data(payload: &EntryPayload) -> bool {
             | PartitionCommand::Noop { .. }
             | PartitionCommand::Split(_) => false,
         },
-        // A deletion may also write a small row.
+        // Only a command with nothing but puts counts, because a deletion may also write a small
+        // row.
         LogProposal::Registry(command) => command
             .writes
             .iter()

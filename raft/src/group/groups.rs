@@ -201,7 +201,8 @@ impl Groups {
         Ok(groups)
     }
 
-    /// Starts the flusher, the cleanup of the change ring, and the heartbeat coalescer.
+    /// Starts the flusher, the cleanup of the change ring (the recent commands that are kept for
+    /// backups), and the heartbeat coalescer.
     fn spawn_background_tasks(&self, flusher: Arc<StateFlusher>) {
         let failure = self.inner.failure.clone();
         self.inner.tasks.lock().spawn(async move {
@@ -224,7 +225,8 @@ impl Groups {
         self.inner.tasks.lock().spawn(coalescer.run());
     }
 
-    /// Starts the tasks that open forks and sweep unused rows whenever the row prefixes change.
+    /// Starts the tasks that open the replicas made by splits and sweep unused rows whenever the
+    /// row prefixes change.
     fn spawn_split_tasks(&self, prefix_changes: watch::Receiver<()>) {
         let open_forks =
             children::open_on_change(Arc::downgrade(&self.inner), prefix_changes.clone());
@@ -338,7 +340,7 @@ impl Groups {
             .running
             .is_none_or(|running| running < limit)
         {
-            // This fails when the node stops.
+            // The error is ignored: the write only fails when the node stops.
             let _ = writer
                 .write(
                     GroupId::Meta,
@@ -380,6 +382,7 @@ impl Groups {
     pub fn compaction_debt(&self, plan: DiskPlan) -> u64 {
         let stores = &self.inner.stores;
         let replicas = self.inner.replicas.borrow().clone();
+        // A witness has stopped applying its log, so its entries will never become rows.
         let applying = replicas
             .iter()
             .filter(|replica| !replica.state.is_witness());
@@ -593,7 +596,8 @@ impl Groups {
                 caller.strong_count() > 0
             };
 
-            // The check may take long, and a read may have found corruption already.
+            // Store first any corruption that a read has already found, because the check may take
+            // long.
             state.mark_corrupt(state.is_corrupt());
             let result = log
                 .verify(&mut should_continue)
@@ -742,7 +746,8 @@ impl Groups {
     }
 }
 
-/// Opens the log store, and compares the logs of the `held` groups with their marks.
+/// Opens the log store, and compares the logs of the `held` groups with their marks, the separately
+/// stored records of how far each log had come.
 async fn open_marked_log(
     stores: StorePair,
     held: BTreeSet<GroupId>,

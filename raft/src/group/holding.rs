@@ -105,6 +105,7 @@ pub fn prepare(stores: &StorePair) -> Result<PreparedStores, StartError> {
         meta_copy::row_prefix(&*stores.state)?,
         registry_copy::row_prefix(&*stores.state)?,
     ];
+    // Clear the rows under each prefix that belongs neither to a copy nor to a replica.
     let users = shared_rows::users(&*stores.state)?;
     for row_prefix in keyspace::row_prefixes(&*stores.state)? {
         if !copy_prefixes.contains(&Some(row_prefix))
@@ -170,7 +171,7 @@ fn comes_by_split(view: &dyn StateView, group: GroupId, replica: ReplicaId) -> R
     };
 
     for (other, user) in shared_rows::users(view)? {
-        // Only the halves of a split have the same ids.
+        // Replicas of different groups have the same id only if one has split from the other.
         let is_related = user.replica == replica.0 && other != GroupId::Meta && other <= group;
         if is_related
             && AppliedState::read(view, user.prefixes.system)?
@@ -183,9 +184,9 @@ fn comes_by_split(view: &dyn StateView, group: GroupId, replica: ReplicaId) -> R
     Ok(false)
 }
 
-/// Makes a fork a replica of this node, on disk, or discards it. It is discarded if the parent's
-/// replica was not a member at the time of the split, or if the node has had a replica of the child
-/// since. Returns whether the caller must open it.
+/// Makes a fork (the child's rows that a split has written) a replica of this node, on disk, or
+/// discards it. It is discarded if the parent's replica was not a member at the time of the split,
+/// or if the node has had a replica of the child since. Returns whether the caller must open it.
 pub async fn adopt_fork(
     inner: &GroupsInner,
     holdings: &mut ReplicaHoldings,
@@ -293,8 +294,8 @@ pub async fn drop_replica(
     let _flush_guard = inner.flusher.round_lock.lock().await;
     let held = inner.replica(group);
     if let Some(held) = &held {
-        // A snapshot that Raft installs after the mark is refused, and that ends the replica by
-        // itself.
+        // Once the record is marked as dropped, a snapshot that Raft installs is refused, which
+        // stops the replica. Flag it as leaving first, so that this stop is expected.
         held.mark_leaving();
     }
 

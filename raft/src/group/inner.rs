@@ -42,14 +42,17 @@ pub(crate) struct GroupsInner {
     pub(crate) flusher: Arc<StateFlusher>,
     pub(crate) meta_publisher: Arc<MetaPublisher>,
     pub(crate) registry_feed: Arc<RegistryFeed>,
+    /// The stored meta state of a node that has no replica of the meta group.
     pub(crate) meta_copy: Mutex<MetaCopy>,
     /// The replicas of all groups, in no order.
     pub(crate) replicas: watch::Sender<Vec<Arc<GroupReplica>>>,
     pub(crate) partitions: watch::Sender<HeldPartitions>,
+    /// The stored records of the replicas. The lock is held while one is added or dropped.
     pub(crate) holdings: tokio::sync::Mutex<ReplicaHoldings>,
     /// Permits for snapshots that this node receives.
     pub(super) snapshot_permits: Arc<Semaphore>,
     pub(super) transfer_rate: Arc<TransferRate>,
+    /// Rises whenever a role, a leader, a membership or the set of replicas changes.
     pub(crate) changes: watch::Sender<u64>,
     /// The data that local replicas refuse because the disk is full.
     pub(crate) refused_data: RwLock<RefusedData>,
@@ -58,6 +61,7 @@ pub(crate) struct GroupsInner {
     /// The tasks that [`Groups::open`](super::groups::Groups::open) starts, and one task per group
     /// that watches its replica.
     pub(super) tasks: Mutex<JoinSet<()>>,
+    /// The reason of the first failure that must end the node.
     pub(super) failure: watch::Sender<Option<String>>,
     /// The lock that keeps bootstraps from overlapping.
     pub(crate) bootstrap_lock: tokio::sync::Mutex<()>,

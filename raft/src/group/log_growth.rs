@@ -29,6 +29,7 @@ impl LogGrowth {
 
         self.term = term;
         self.ends.push_back((now, last));
+        // Keep the newest of the old samples: it says where the log ended `MAX_LAG_TIME` ago.
         while self.ends.get(1).is_some_and(is_old) {
             self.ends.pop_front();
         }

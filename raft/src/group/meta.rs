@@ -136,7 +136,7 @@ impl GroupsInner {
             Some(dirty) if copy.is_at(applied.before.index) => {
                 copy.write_changes(&**db, &applied.state, &dirty, index)?
             }
-            // The copy is out of date, because a replica has saved the state meanwhile.
+            // The copy is out of date, but may stay so: the local replica saves the state.
             Some(_) if self.replica(GroupId::Meta).is_some() => {}
             Some(_) | None => copy.replace(db, &self.stores.row_prefixes, &applied.state, index)?,
         }

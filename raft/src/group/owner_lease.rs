@@ -1,10 +1,11 @@
 //! An owner lease says that this node owns a partition at an epoch, and whether that is still true.
 //!
 //! The rule is in `raft/machine/src/lease.rs`; this file supplies its inputs. An owner lease is
-//! over for good when the term ended, a later claim was applied, or the owner resigned (for a
-//! transfer). It lapses while a quorum has not responded within the lease time. A replica that is
-//! the only voter is its own quorum, so its lease does not run out, however idle it is.
-//! [`OwnerLease::check`] reads a watched value and two clocks; it never waits.
+//! over for good when the term ended, a later claim (the log entry that begins an epoch) was
+//! applied, or the owner resigned (for a transfer). It lapses while a quorum has not responded
+//! within the lease time. A replica that is the only voter is its own quorum, so its lease does not
+//! run out, however idle it is. [`OwnerLease::check`] reads a watched value and two clocks; it
+//! never waits.
 //!
 //! # Suspended machines
 //!
@@ -130,6 +131,7 @@ impl OwnerLease {
             metrics.last_quorum_acked
         };
 
+        // An idle group's lease is renewed by heartbeats that openraft does not see (`quiescence`).
         let coalesced = self.source.replica.coalesced_ack(self.terms.term);
         let quorum = match acked.map(|acked| acked.into_inner()).max(coalesced) {
             Some(acked)
@@ -183,11 +185,11 @@ impl OwnerLease {
         self.inputs_for_term(leads.then_some(metrics.current_term))
     }
 
-    /// Collects the inputs of the lease rule. `leader_term` is the term in which this replica leads, if
-    /// any.
+    /// Collects the inputs of the lease rule. `leader_term` is the term in which this replica
+    /// leads, if any.
     fn inputs_for_term(&self, leader_term: Option<u64>) -> LeaseInputs {
         LeaseInputs {
-            leader_term: leader_term,
+            leader_term,
             given_up_term: self.source.replica.last_stopped_term(),
             epoch: self.source.live_header.epoch(),
             resigned: Epoch(self.source.resigned.load(Ordering::Acquire)),

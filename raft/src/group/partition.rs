@@ -1,4 +1,7 @@
 //! One partition's replica on this node, as its owner uses it: to claim, propose and read.
+//!
+//! A *claim* is the log entry by which the leader becomes the owner and begins an epoch. A
+//! *witness* is a replica that has met corrupt rows: it still votes, but no longer applies writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +59,7 @@ impl PartitionReplica {
     }
 
     /// The id under which this replica votes. If the node gets the partition again later, it has
-    /// another one.
+    /// a different id.
     pub fn replica_id(&self) -> ReplicaId {
         ReplicaId(self.source.replica.state.replica)
     }
@@ -93,8 +96,8 @@ impl PartitionReplica {
             group: GroupId::Partition(self.source.partition),
             leader: None,
         };
-        // No lease could begin, and the next owner inherits turns only from the epoch right before
-        // its own.
+        // Do not claim after giving up the leadership. No lease could begin, and the unused epoch
+        // would do harm: the next owner inherits turns only from the epoch right before its own.
         if replica.has_stopped_leading(replica.vote().leader_id.term) {
             return Err(not_ready);
         }
@@ -148,8 +151,8 @@ impl PartitionReplica {
         }
     }
 
-    /// Splits the partition, and waits until that has been applied. No epoch of this node may run.
-    /// Each node opens its replica of the child a moment later.
+    /// Splits the partition, and waits until that has been applied. The caller must have stopped
+    /// acting as the owner. Each node opens its replica of the child a moment later.
     ///
     /// # Errors
     ///
@@ -170,13 +173,13 @@ impl PartitionReplica {
         self.source.live_header.lineage()
     }
 
-    /// The keys that this replica has. `map` is any map of the cluster.
+    /// The keys that this replica has. `map` may be from before or after any split.
     pub fn range(&self, map: PartitionMap) -> HashRange {
         map.range_with_modulus(self.id(), self.lineage().modulus)
     }
 
-    /// Hints that a write may come soon. A quiescent partition needs a round trip before it accepts
-    /// one, and starts that early. Never waits.
+    /// Hints that a write may come soon. An idle (quiescent) partition needs a round trip before it
+    /// accepts one, and starts that early. Never waits.
     pub fn expect_write(&self) {
         self.source.replica.begin_wake();
     }
@@ -231,7 +234,7 @@ impl PartitionReplica {
         )
     }
 
-    /// The hold of the latest restore.
+    /// The hold of the latest restore: the data that clients may not use until it has ended.
     pub fn hold(&self) -> Arc<RestoreHold> {
         self.source.live_header.hold()
     }

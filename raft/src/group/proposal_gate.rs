@@ -1,5 +1,5 @@
-//! Holds back the proposals of all partitions of a node during a cut. The rule is in
-//! `raft/machine/src/cut.rs`.
+//! Holds back the proposals of all partitions of a node while a backup takes a *cut*: a consistent
+//! set of positions in all logs. The rule is in `raft/machine/src/cut.rs`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

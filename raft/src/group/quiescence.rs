@@ -4,7 +4,8 @@
 //! heartbeat* to each member's node. A replica acknowledges it if it follows that leader and has
 //! applied the same log. No Raft core wakes for that. While all members acknowledge, the group is
 //! *quiescent*: its leader sends no heartbeats of its own, and the coalesced ones renew its lease.
-//! [`VotePromise`](crate::vote_promise::VotePromise) makes that safe.
+//! [`VotePromise`](crate::vote_promise::VotePromise) makes that safe: by acknowledging, a replica
+//! promises to help no candidate during the lease.
 //!
 //! After a write, or after a beat that a member has not acknowledged, the group has its own
 //! heartbeats again: that member may be down, slow or behind. openraft accepts no proposal under a
@@ -168,8 +169,8 @@ impl IdleGroup {
         let term = vote.leader_id.term;
         let last_log = replica.log.last()?;
         let has_grown = replica.growth.lock().expected_index(term) != Some(last_log.index);
-        // A proposal may wait for a Raft core that is stuck. Then the followers must notice that
-        // their leader is unresponsive.
+        // A group with pending proposals is not idle: its Raft core may be stuck, and coalesced
+        // heartbeats would hide that from the followers.
         let is_idle = !has_grown && !replica.has_proposals() && !replica.has_stopped_leading(term);
         is_idle.then(|| Self {
             leader: replica.clone(),

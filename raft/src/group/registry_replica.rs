@@ -1,5 +1,5 @@
-//! The registry's replica on this node, as the registry's server uses it: to propose, read and
-//! follow.
+//! The service registry's replica on this node, as the registry's server uses it: to propose, read
+//! and follow.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +31,8 @@ pub struct RegistryReplica {
 }
 
 impl Groups {
-    /// The registry's replica on this node. A witness does not count: its node must get the rows
-    /// from the others.
+    /// The registry's replica on this node. A witness (a replica that has stopped applying because
+    /// of corrupt rows) does not count: its node must get the rows from the others.
     pub fn registry(&self) -> Option<RegistryReplica> {
         let replica = self
             .inner
@@ -44,7 +44,7 @@ impl Groups {
     }
 
     /// Opens the copy of the registry's rows that this node keeps while it has no replica. A copy
-    /// of another recovery generation is not used.
+    /// of a different recovery generation is not used.
     ///
     /// # Errors
     ///
@@ -160,7 +160,8 @@ impl RegistryReplica {
             .transpose()
     }
 
-    /// Returns an update of about `limit` bytes for a follower, without large rows.
+    /// Returns an update of about `limit` bytes for a node that follows the registry. It omits the
+    /// large rows, which only replicas store.
     ///
     /// The update contains the commands after log index `after`. If those have been discarded, or
     /// if `from` is set, it is a copy of the rows from that key on.

@@ -5,6 +5,10 @@
 //! proposal continues and still counts. Only this file decides, from openraft's errors, between
 //! "not proposed" and "may have been proposed".
 //!
+//! A *witness* is a replica that has met corrupt rows: it keeps its log and votes, but no longer
+//! applies writes. A *quiescent* group is idle, and relies on *coalesced* heartbeats that it shares
+//! with other groups (see `quiescence`).
+//!
 //! # After a start
 //!
 //! A replica that had voted before it stopped may have acknowledged its leader a moment before, and
@@ -18,8 +22,8 @@
 //! confirmed, and that may be committed only because of that. A leader says in each append what the
 //! replica has confirmed to it. A replica that lacks some of that does not campaign until it has
 //! them again, and votes only for a candidate that has them. A replica whose log has less than its
-//! mark (`log/mark`) does the same from its start on, before any leader has told it. If it is the
-//! only voter, it does not start.
+//! mark (a separate record of how far the log had come, see `log/mark`) does the same from its
+//! start on, before any leader has told it. If it is the only voter, it does not start.
 //!
 //! If a majority has lost entries and their marks, it may elect a leader without them. A replica
 //! that knows that they were committed accepts nothing from that leader, so that its log and its
@@ -115,8 +119,8 @@ pub struct GroupReplica {
     stopped_term: watch::Sender<u64>,
     proposal_permits: Arc<Semaphore>,
     max_proposals: usize,
-    /// The gate that delays proposals during a cut. `None` in the meta group, which takes no part
-    /// in cuts.
+    /// The gate that delays proposals while a backup takes a consistent cut of the logs. `None` in
+    /// the meta group, which takes no part in cuts.
     gate: Option<Arc<ProposalGate>>,
     former_lease: Option<FormerLease>,
     is_leaving: AtomicBool,
@@ -385,7 +389,8 @@ impl GroupReplica {
     /// Makes this replica the only member of its group, once in the life of the group. Repeating it
     /// does nothing.
     pub async fn initialize(&self) -> Result<(), StartError> {
-        // The group exists already, and the log has lost even its first membership.
+        // A replica with lost entries belongs to an existing group, even if its log has lost the
+        // first membership too. It must not form that group again.
         let lost = *self.last_lost.lock();
         if let Some(lost) = lost.filter(|_| self.is_missing_entries()) {
             return Err(StartError::LostEnd {
@@ -433,9 +438,10 @@ impl GroupReplica {
             return Ok(());
         }
 
+        let with_pre_vote = false;
         self.raft
             .trigger()
-            .elect(false)
+            .elect(with_pre_vote)
             .await
             .map_err(|error| self.start_error(error))?;
         let wait = self.raft.wait(Some(START_TIMEOUT));
@@ -447,7 +453,7 @@ impl GroupReplica {
             .await
             .map_err(|error| self.start_error(error))?;
 
-        // `supervise` sets this value in another task.
+        // Also wait until `supervise`, in another task, has published the leadership.
         self.leading
             .subscribe()
             .wait_for(|leading| *leading)
@@ -641,7 +647,9 @@ impl GroupReplica {
                 self.raft.runtime_config().tick(may_lead);
             }
 
-            let changed = async {
+            // Also wake when the former lease expires, because the replica may campaign from then
+            // on.
+            let next_change = async {
                 match bound_until.filter(|_| has_just_started) {
                     Some(until) => tokio::time::timeout_at(until, server.changed())
                         .await
@@ -651,7 +659,7 @@ impl GroupReplica {
             };
             let update = tokio::select! {
                 biased;
-                update = changed => update,
+                update = next_change => update,
                 never = self.heartbeat_loop(), if sends_heartbeats => match never {},
                 never = self.monitor_leader(), if monitors_leader => match never {},
             };
@@ -706,9 +714,10 @@ impl GroupReplica {
                 && self.former_leader() == Some(self.state.replica)
                 && !self.is_missing_entries()
             {
-                // Nothing happens if there is another leader. If the group has stopped, `supervise`
-                // notices that.
-                let _ = self.raft.trigger().elect(true).await;
+                let with_pre_vote = true;
+                // The pre-vote changes nothing if there is another leader. If the group has
+                // stopped, `supervise` notices that.
+                let _ = self.raft.trigger().elect(with_pre_vote).await;
             }
 
             next_beat(self.timing.heartbeat).await;

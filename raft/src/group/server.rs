@@ -57,6 +57,8 @@ pub async fn receive(inner: &GroupsInner, body: Bytes) -> Result<Bytes, ReceiveE
     let result = handle_request(&replica, message)
         .await
         .map(|response| response.encode());
+    // The replica has committed entries that its leader lacks. Record that on disk, so that it
+    // still refuses this leader after a restart.
     if replica.has_dropped_entries() {
         replica
             .log
@@ -98,6 +100,8 @@ async fn handle_request(
         ReplicaRequest::Vote(request) => handle_vote(replica, request).await,
         ReplicaRequest::PreVote(request) => handle_pre_vote(replica, request).await,
         ReplicaRequest::TransferLeader(request) => {
+            // The leader itself asks for the election, which frees this replica from its promise to
+            // help no candidate.
             if *request.from_leader() == replica.vote() {
                 replica.promise.lock().release();
             }
@@ -206,7 +210,7 @@ async fn handle_append(
         .map_err(ReceiveError::Stopped)?
     {
         AppendEntriesResponse::HigherVote(vote) => return Ok(AppendResponse::HigherVote(vote)),
-        // Only a sender reports a partial success.
+        // A partial success does not occur here: only the sending side produces one.
         AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
             AppendResponse::Success
         }
@@ -231,7 +235,12 @@ async fn await_previous(replica: &GroupReplica, previous: Option<LogId>) {
 
 /// Builds the refusal that openraft itself would send while it respects a lease.
 fn not_granted(replica: &GroupReplica) -> ReplicaResponse {
-    ReplicaResponse::Voted(VoteResponse::new(replica.vote(), replica.log.last(), false))
+    let is_granted = false;
+    ReplicaResponse::Voted(VoteResponse::new(
+        replica.vote(),
+        replica.log.last(),
+        is_granted,
+    ))
 }
 
 /// Refuses a leader that is missing entries which this replica knows to be committed.

@@ -1,5 +1,5 @@
-//! Receives a snapshot chunk by chunk, into rows that no record refers to. Raft gets it only when
-//! it is complete.
+//! Receives a snapshot chunk by chunk, and *stages* it: writes its rows under a new key prefix that
+//! no replica uses yet. Raft gets it only when it is complete.
 //!
 //! One thread takes the chunks of a transfer out of a short queue and stages them. A chunk is
 //! acknowledged when it is in the queue, so the sender goes as fast as the disk. A chunk that has
@@ -55,7 +55,7 @@ pub struct IncomingSnapshot {
     /// request if that response was lost.
     installed: Mutex<Option<(u64, Vote)>>,
     /// Whether the replica has received a snapshot or a part of one, and has not caught up since.
-    /// The next leader does not know that.
+    /// A new leader cannot know that, so `begin` reports it.
     is_catching_up: AtomicBool,
 }
 
@@ -74,7 +74,7 @@ impl SnapshotTransfer {
     /// Ends the transfer early, and waits until its rows are deleted.
     async fn abort(self) {
         drop(self.chunks);
-        // It ends with an error, since the snapshot is not complete.
+        // The task's error is expected, since the snapshot is not complete.
         drop(self.staging_task.await);
     }
 }
@@ -175,6 +175,7 @@ impl IncomingSnapshot {
             self.is_catching_up.store(true, Ordering::Relaxed);
             return Ok(SnapshotReceipt::Continue);
         }
+        // The queue is closed, so the staging task has ended. Report why.
         Err(self.staging_error(slot.take().ok_or_else(unknown)?.staging_task.await))
     }
 
@@ -230,7 +231,7 @@ impl IncomingSnapshot {
         Ok(SnapshotReceipt::Vote(vote))
     }
 
-    /// Ends a running transfer, because the replica ends.
+    /// Aborts a running transfer, and deletes its rows.
     pub async fn close(&self) {
         if let Some(transfer) = self.transfer.lock().await.take() {
             transfer.abort().await;
@@ -251,10 +252,10 @@ impl IncomingSnapshot {
 
 /// Applies a stored split before a snapshot is installed, so that this replica creates the child.
 ///
-///  The snapshot has only the parent's
-/// half, and this replica may be one of the majority on which the other half relies. The snapshot
-/// proves that the entry `split` is committed, so this tells Raft what a heartbeat of the leader
-/// would. A replica without that entry responds with a conflict.
+/// The snapshot has only the parent's half, and this replica may be one of the majority on which
+/// the other half relies. The snapshot proves that the entry `split` is committed, so this tells
+/// Raft what a heartbeat of the leader would. A replica without that entry responds with a
+/// conflict.
 async fn apply_split_first(
     replica: &GroupReplica,
     vote: Vote,

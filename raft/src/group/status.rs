@@ -143,6 +143,7 @@ impl GroupReplica {
             .flatten()
             .filter(|(replica, _)| is_peer(replica));
         let expected = self.growth.lock().expected_index(metrics.current_term);
+        // An idle group uses coalesced heartbeats, whose acknowledgements openraft does not see.
         let coalesced_age = self
             .coalesced_ack(metrics.current_term)
             .filter(|_| leads)
@@ -150,7 +151,7 @@ impl GroupReplica {
         let latest_ack_age =
             |age: Duration| coalesced_age.map_or(age, |coalesced_age| coalesced_age.min(age));
 
-        // openraft counts the entries that a witness skips as applied.
+        // A witness (a replica with corrupt rows) skips entries, which openraft counts as applied.
         let applied = if self.state.is_witness() {
             self.state.last_applied()
         } else {
@@ -186,7 +187,8 @@ impl GroupReplica {
                 .collect(),
             is_membership_committed: membership.log_id()
                 == metrics.committed_membership_config.log_id(),
-            // The metrics may lag behind what was already acknowledged.
+            // Taken from the log itself, because the metrics may lag behind what was already
+            // acknowledged.
             last_log: last.as_ref().map_or(0, |last| last.index),
             last_term: last.as_ref().map_or(0, log_term),
             applied: applied.map_or(0, |id| id.index),

@@ -9,6 +9,9 @@
 //! append. It is kept in memory and written by [`LogStore::persist_committed`] before a purge and
 //! at the end. After a crash the stored id may be old; the log has the entries after it.
 //!
+//! The log's *mark* is a record outside the store of how far the log has come, by which lost
+//! entries are noticed (see `mark`).
+//!
 //! Invariants: a vote is on disk before [`RaftLogStorage::save_vote`] returns; the log is never
 //! purged beyond what the flushed state contains, even if openraft requests it.
 //!
@@ -142,7 +145,8 @@ impl LogStore {
         self.tail.lock().purged()
     }
 
-    /// Returns the last checkpoint that is followed by at least `bytes` of entries.
+    /// Returns an index that is followed by at least `bytes` of entries, as late as the tail's size
+    /// checkpoints allow.
     pub fn index_before_last_bytes(&self, bytes: u64) -> Option<u64> {
         self.tail.lock().index_before_last_bytes(bytes)
     }
@@ -194,9 +198,8 @@ impl LogStore {
 
     /// Returns an entry that is known to be committed but is missing from the leader of `term`.
     ///
-    ///  `ids` are
-    /// entries of that leader. A leader that is already replaced may lack committed entries, and
-    /// Raft refuses it.
+    /// `ids` are entries of that leader. A leader that is already replaced does not count: it may
+    /// well lack committed entries, and Raft refuses it anyway.
     pub fn committed_entry_missing_from(
         &self,
         term: u64,
@@ -307,7 +310,7 @@ impl LogStore {
 
             entries.retain(|entry| entry.log_id.index >= first);
             if entries.is_empty() && first >= found.on_disk.end {
-                // They were purged meanwhile.
+                // The entries on disk were purged meanwhile, so only those in memory remain.
                 return Ok(found.entries);
             }
 
@@ -544,8 +547,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.tail.lock().truncate(last_log_id);
         self.end.send_replace(last_log_id);
 
-        // Waits for the disk: the entries that replace these may be applied, and their state
-        // flushed, before the log is synced.
+        // Wait for the disk. The entries that replace these may be applied, and their state
+        // flushed, before they are synced; a crash must not bring the old ones back then.
         let write = LogWrite::Truncate {
             from: next_index(last_log_id),
         };

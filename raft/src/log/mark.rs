@@ -1,5 +1,5 @@
-//! The mark of a log: a record of its progress that is stored outside of it. Pure: `marked_log`
-//! reads and writes marks.
+//! The mark of a log: a record of its progress that is stored outside of it. This module has the
+//! rules; `marked_log` reads and writes marks.
 //!
 //! A log that has lost its end looks like a shorter log. Its replica would vote for a candidate
 //! that lacks entries that were committed with its help. With the mark, the replica knows what it
@@ -92,13 +92,14 @@ impl MarkedEnd {
     pub fn apply(&mut self, change: LogChange) {
         match change {
             LogChange::Appended(last) => {
-                // Only a recovery writes such an entry. The operator has given up the old history.
+                // Forget the committed entry if the new one contradicts it. Only a recovery writes
+                // such an entry, when the operator has given up the old history.
                 self.mark.committed = self
                     .mark
                     .committed
                     .filter(|committed| !contradicts(last, *committed));
-                // A replica with dropped entries follows no leader. So it leads, or a recovery has
-                // chosen its log.
+                // A replica with this flag follows no leader. If it appends, it leads or a recovery
+                // has chosen its log, so the group has its entries again.
                 self.mark.has_dropped_entries = false;
                 self.set_end(Some(last));
             }
@@ -153,11 +154,15 @@ impl LogMark {
             (vote.leader_id.term, vote.leader_id.voted_for)
         });
 
-        let flags = (HAS_LAST * u64::from(self.last.is_some()))
-            | (HAS_COMMITTED * u64::from(self.committed.is_some()))
-            | (HAS_VOTE * u64::from(self.vote.is_some()))
-            | (VOTE_IS_COMMITTED * u64::from(self.vote.is_some_and(|vote| vote.committed)))
-            | (HAS_DROPPED_ENTRIES * u64::from(self.has_dropped_entries));
+        let flag_if = |flag: u64, is_set: bool| if is_set { flag } else { 0 };
+        let flags = flag_if(HAS_LAST, self.last.is_some())
+            | flag_if(HAS_COMMITTED, self.committed.is_some())
+            | flag_if(HAS_VOTE, self.vote.is_some())
+            | flag_if(
+                VOTE_IS_COMMITTED,
+                self.vote.is_some_and(|vote| vote.committed),
+            )
+            | flag_if(HAS_DROPPED_ENTRIES, self.has_dropped_entries);
         let head = (VERSION << FLAG_BITS) | flags;
 
         (flags != 0).then_some([

@@ -1,5 +1,6 @@
-//! The log store together with the marks of its logs ([`super::mark`]). Every commit of a running
-//! node passes here.
+//! The log store together with the marks of its logs ([`super::mark`]). A mark records outside the
+//! store how far a log has come, so that a lost end is noticed. Every commit (synced batch of
+//! writes) of a running node passes here.
 //!
 //! A commit writes the marks after its sync and before any write is acknowledged. It does not sync
 //! them: the operating system keeps them if the process is killed, and the flusher syncs them
@@ -30,8 +31,8 @@ pub struct MarkedLog {
     /// The end and the mark of each log, as on disk. Only `commit` changes them. No lock is held
     /// during disk I/O.
     groups: Mutex<BTreeMap<GroupId, MarkedEnd>>,
-    /// Entries that were committed since the last commit of the log. The next one writes them into
-    /// the marks.
+    /// The latest entry that each Raft group has committed since the last batch was written. The
+    /// next batch writes them into the marks.
     pending_committed: Mutex<BTreeMap<GroupId, LogId>>,
     /// Groups whose leaders lack committed entries. The next commit writes that into the marks, and
     /// syncs them.

@@ -112,8 +112,9 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        // A candidate has voted for itself. Without the responses of others, that vote elects no
-        // leader.
+        // While this replica has promised its leader to help no candidate, it must not win itself.
+        // openraft has already voted for itself, so report a refusal without asking the other
+        // replica.
         if !self.link.network.promise.lock().try_admit_vote(
             request.vote.leader_id.term,
             request.leadership_transfer,

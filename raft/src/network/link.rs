@@ -34,6 +34,7 @@ pub struct GroupNetwork {
     pub transfers: Arc<StateTransfers>,
     /// The node-wide rate limit for state transfers.
     pub rate: Arc<TransferRate>,
+    /// This replica's promise to its leader not to help any candidate during the lease.
     pub promise: Arc<Mutex<VotePromise>>,
 }
 

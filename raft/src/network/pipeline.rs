@@ -82,8 +82,9 @@ pub struct AppendProgress {
     leader: Option<Vote>,
     /// The last entry that the replica has confirmed to this leader.
     acknowledged: Option<LogId>,
-    /// Whether the last append had no response, or was refused. The next one goes alone and has
-    /// only one entry: if the disk is full there, it is refused again.
+    /// Whether the last append had no response, or was refused. The next one then goes alone and
+    /// has only one entry, so that little is wasted if the replica refuses again because its disk
+    /// is full.
     has_failed: bool,
 }
 
@@ -203,13 +204,15 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
     /// Encodes an append, and adds it to those in flight.
     fn send(&mut self, mut request: AppendRequest) {
         let now = Instant::now();
-        if self.progress.leader.replace(request.vote) != Some(request.vote) {
-            // Another leader may have replaced these entries since.
+        let previous_leader = self.progress.leader.replace(request.vote);
+        if previous_leader != Some(request.vote) {
+            // Another leader may have replaced the acknowledged entries since.
             self.progress.acknowledged = None;
         }
         if self.progress.has_failed && request.entries.len() > 1 {
             request.entries.truncate(1);
-            // openraft's next append would follow the last of all entries.
+            // End the pipeline after this append: openraft's next one would follow the entries that
+            // were just cut off, and leave a gap.
             self.accepts_appends = false;
         }
 
@@ -313,13 +316,15 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
                     .transfers
                     .log_advanced(key, last.index, committed, Instant::now())
             {
-                // openraft purges no entries while a pipeline may still send them.
+                // The log kept for this replica has grown too large. End the pipeline, because
+                // openraft purges no entries while it may still send them.
                 return Some(self.on_failure(sent, TransportError::Refused(outgrown.to_string())));
             }
         }
 
         // openraft would take this response for that of the next append, and count the lease from a
-        // later time. The response to that append says the same.
+        // later time. Nothing is lost by withholding it: the response to that append acknowledges
+        // the same entries.
         let is_ambiguous = self.sent.front().is_some_and(SentAppend::is_empty);
         (!is_ambiguous).then_some(Ok(Ok(sent.last)))
     }
@@ -328,6 +333,8 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
     /// index after its last entry.
     fn on_conflict(&mut self, sent: &SentAppend, log_end: u64) -> Option<AppendOutcome> {
         self.end();
+        // A pipelined append may only have overtaken its predecessor, so its conflict is not
+        // reported.
         let previous = sent.previous.filter(|_| !sent.is_pipelined)?;
 
         if Some(previous) <= self.progress.acknowledged {
@@ -441,7 +448,8 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendSource<S> {
             Some(_) | None => (now, append.leader_commit),
         };
         self.announced_commit = Some(announced);
-        announced.1
+        let (_, commit) = announced;
+        commit
     }
 }
 

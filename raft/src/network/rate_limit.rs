@@ -1,5 +1,4 @@
-//! Limits the bytes that a node sends to replicas that are behind, over all its groups. Pure code:
-//! the time is an argument.
+//! Limits the bytes that a node sends to replicas that are behind, over all its groups.
 //!
 //! Without it, a node that joins would take all the bandwidth of the others, and their calls would
 //! wait. Entries of current writes do not count, so a replica can catch up at any rate of writes.

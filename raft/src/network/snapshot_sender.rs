@@ -36,8 +36,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 type SnapshotError = StreamingError<TypeConfig>;
 
-/// Sends one snapshot. When it is dropped before the snapshot has arrived, the log does not wait
-/// for the replica any more.
+/// Sends one snapshot. When it is dropped before the snapshot has arrived, the leader stops keeping
+/// log entries for the replica.
 pub struct SnapshotSender<'l> {
     link: &'l ReplicaLink,
     vote: Vote,
@@ -90,11 +90,11 @@ impl<'l> SnapshotSender<'l> {
             .transfers
             .snapshot_began(self.key, bytes, replaced, Instant::now());
         self.log_start(bytes, restarts);
-        let chunks = self.send_chunks(chunks).await?;
+        let chunk_count = self.send_chunks(chunks).await?;
 
         let end = self.link.encode(Body::SnapshotEnd(SnapshotEnd {
             transfer: self.id,
-            chunks,
+            chunks: chunk_count,
         }));
         let receipt = self
             .send_step_with_retry(end, INSTALL_TIMEOUT)
@@ -109,7 +109,8 @@ impl<'l> SnapshotSender<'l> {
 
         self.has_arrived = true;
         let log_end = network.log_end.borrow().map_or(0, |last| last.index);
-        // If the log has outgrown the disk meanwhile, openraft sends another snapshot.
+        // The error needs no handling: if the entries after the snapshot were purged meanwhile,
+        // openraft sends another snapshot.
         let _ = network
             .transfers
             .log_advanced(self.key, index, log_end, Instant::now());
@@ -254,7 +255,8 @@ impl<'l> SnapshotSender<'l> {
         let node = self.link.member.node;
         match restarts {
             None => tracing::info!(%group, %node, bytes, "this node sends a snapshot"),
-            // A node with a full disk refuses several snapshots in a second.
+            // Log ever more rarely, because a node with a full disk refuses several snapshots in a
+            // second.
             Some((restarts, cause)) if restarts.is_power_of_two() => {
                 tracing::warn!(
                     %group, %node, bytes, restarts, ?cause,

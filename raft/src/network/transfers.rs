@@ -1,5 +1,5 @@
 //! The state transfers of one group: which replicas its leader brings up to date, and how far each
-//! has come. Pure code: the time is an argument.
+//! has come.
 //!
 //! A replica that lacks purged entries gets a snapshot, and then the entries after it. If the
 //! leader purged those meanwhile, the replica would need another snapshot, and under load one more
@@ -98,7 +98,7 @@ enum TransferPin {
     /// The log keeps the entries after this index.
     After(u64),
     Released,
-    /// The flusher has overruled the pin, and the sender does not know yet.
+    /// A purge has overruled the pin for lack of disk space, and the sender does not know yet.
     Outgrown,
 }
 
@@ -177,6 +177,7 @@ impl StateTransfers {
         }
 
         self.update(key, now, |transfer| {
+            // If there was a snapshot, it has arrived. Only a purge can make another one necessary.
             transfer.next_restart_cause = transfer
                 .next_restart_cause
                 .and(Some(RestartCause::LogPurged));
@@ -247,6 +248,7 @@ impl StateTransfers {
         let transfer = running.get(&key)?;
         let stage = transfer.stage?;
 
+        // A transfer with a snapshot is always reported.
         let is_reported = transfer.next_restart_cause.is_some()
             || transfer.last_progress_at >= stage.began + MIN_REPORTED_DURATION;
         is_reported.then(|| TransferProgress {

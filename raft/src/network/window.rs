@@ -1,4 +1,4 @@
-//! Decides how many messages may be in flight to one replica. Pure code: the time is an argument.
+//! Decides how many messages may be in flight to one replica.
 //!
 //! A long link needs many bytes in flight, or it stands idle. On a slow link the same bytes wait in
 //! a queue, and delay the heartbeats that share the link. So the window follows the delay: it grows
@@ -19,8 +19,8 @@ const MIN_BYTES: usize = 256 << 10;
 const MAX_BYTES: usize = 4 << 20;
 /// A response that takes this much longer than the fastest one has waited in a queue.
 const QUEUE_DELAY: Duration = Duration::from_millis(100);
-/// How long the fastest response counts as the delay of the empty link. A queue must not last that
-/// long.
+/// How long the fastest response counts as the delay of the empty link. A queue that lasts longer
+/// would be mistaken for that delay.
 const BASE_PERIOD: Duration = Duration::from_secs(15);
 /// How long the fastest response counts as the current round-trip time.
 const RECENT_PERIOD: Duration = Duration::from_secs(1);
@@ -117,7 +117,8 @@ impl SendWindow {
         {
             self.limit = self.limit.saturating_sub(bytes / 2).max(MIN_BYTES);
         } else if self.bytes >= self.limit / 2 {
-            // A window that is hardly used says nothing about the link (RFC 7661).
+            // Grow only a window that is well used: an idle one says nothing about the link (RFC
+            // 7661).
             self.limit = (self.limit + bytes).min(MAX_BYTES);
         }
 

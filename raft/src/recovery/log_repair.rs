@@ -7,11 +7,12 @@
 //! as older than the applied ones, and it would lead but wait forever for its first entry to be
 //! applied.
 //!
-//! The mark of the log restores a lost vote before this runs. So this is for a log whose mark is
-//! lost, too.
+//! The log's mark, a separate record of its end and vote, restores a lost vote before this runs. So
+//! this is for a log whose mark is lost, too.
 //!
 //! A replica that is the only voter continues from its state: no other replica can have relied on
-//! the lost vote. A replica with other voters could vote twice in one term, so it is quarantined.
+//! the lost vote. A replica with other voters could vote twice in one term, so it is quarantined:
+//! it refuses to start.
 
 use callboard_types::GroupId;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
@@ -39,7 +40,8 @@ pub async fn repair(log: &LogStore, state: &GroupState) -> Result<(), StartError
         .voter_ids()
         .eq([state.replica]);
 
-    // The state of a split's child is of term 0, and its log begins after it.
+    // Term 0 is exempt: the child of a split starts with a state of that term and an empty log, and
+    // has lost nothing.
     let is_behind_state = last < applied.last.filter(|applied| log_term(applied) > 0);
     if is_behind_state && is_only_voter {
         log.record_truncated();

@@ -45,7 +45,8 @@ impl CapturedRow {
         let value = write.value.as_ref();
         match write.kind() {
             CapturedKind::Value if !log.holds_actors() => {
-                let key = Bytes::copy_from_slice(keyspace::split_prefix(&write.key)?.1);
+                let (_, key) = keyspace::split_prefix(&write.key)?;
+                let key = Bytes::copy_from_slice(key);
                 match value {
                     Some(row) => decode_row(key, row).map(Self::Registry),
                     None => Ok(Self::NoRegistryRow(key)),
@@ -60,15 +61,14 @@ impl CapturedRow {
                 ))
             }
             CapturedKind::AllValues => {
-                Ok(Self::NoValues(keyspace::parse_actor_state(&write.key)?.1))
+                let (_, actor, _) = keyspace::parse_actor_state(&write.key)?;
+                Ok(Self::NoValues(actor))
             }
             CapturedKind::ValueRange => {
                 let (_, actor, start) = keyspace::parse_actor_state(&write.key)?;
                 let end = value.ok_or_else(|| corrupt("captured row", "its range has no end"))?;
-                Ok(Self::NoValuesIn(
-                    actor,
-                    start..keyspace::parse_actor_state(end)?.2,
-                ))
+                let (_, _, end) = keyspace::parse_actor_state(end)?;
+                Ok(Self::NoValuesIn(actor, start..end))
             }
             CapturedKind::Reminder => {
                 let (_, actor, name) = keyspace::parse_reminder(&write.key)?;
@@ -122,8 +122,9 @@ pub fn scan_page(
         })?;
 
         if let Some(last) = rows.last().filter(|_| bytes >= CAPTURE_PAGE_BYTES) {
-            let next = keyspace::after(&last.key);
-            let next = [[position].as_slice(), keyspace::split_prefix(&next)?.1].concat();
+            let next_key = keyspace::after(&last.key);
+            let (_, without_prefix) = keyspace::split_prefix(&next_key)?;
+            let next = [[position].as_slice(), without_prefix].concat();
             return Ok(BackupRows {
                 rows,
                 next: next.into(),

@@ -1,4 +1,5 @@
-//! The latest changes of the rows of all replicas of a node, for backups.
+//! The latest changes of the rows of all replicas of a node, kept in memory for backups. A backup
+//! scans rows while writes continue, and needs these changes to reach a consistent point.
 //!
 //! Every replica records what its entries write, so that a backup can continue after a fail-over or
 //! a move. This happens only while a backup renews its lease. New commands evict the oldest ones:
@@ -51,8 +52,8 @@ impl ChangeRing {
         self.renewed.notify_one();
     }
 
-    /// Frees the changes whenever a lease has ended. It never returns, and has no timer while there
-    /// is no lease.
+    /// Frees the changes whenever a lease has expired. It never returns, and has no timer while
+    /// there is no lease.
     pub async fn free_after_leases(&self) {
         loop {
             match self.free_if_expired() {
@@ -62,7 +63,7 @@ impl ChangeRing {
         }
     }
 
-    /// Frees the changes if the lease has ended, and otherwise returns when it will.
+    /// Frees the changes if the lease has expired, and otherwise returns when it will.
     fn free_if_expired(&self) -> Option<Instant> {
         let mut buffer = self.buffer.lock();
         if buffer
@@ -86,7 +87,9 @@ impl ChangeRing {
         after: u64,
         until: u64,
     ) -> Option<(Vec<CapturedCommand>, u64)> {
-        self.buffer.lock().as_ref()?.1.page(log, after, until)
+        let buffer = self.buffer.lock();
+        let (_, changes) = buffer.as_ref()?;
+        changes.page(log, after, until)
     }
 
     fn append(&self, log: PartitionId, after: u64, upto: u64, commands: Vec<CapturedCommand>) {
@@ -166,8 +169,8 @@ fn captured_size(writes: &[CapturedWrite]) -> usize {
 /// The content of the ring. It has no clock and no lock.
 struct ChangeBuffer {
     logs: BTreeMap<PartitionId, BufferedRange>,
-    /// Log, index and size of each command, the oldest first. The command may be gone with its
-    /// range.
+    /// Log, index and size of each command, the oldest first. The command itself is already gone if
+    /// its log's range was restarted after a gap.
     order: VecDeque<(PartitionId, u64, usize)>,
     /// The sum of the sizes in `order`.
     bytes: usize,

@@ -116,10 +116,9 @@ impl GroupState {
 
     /// Turns the replica into a witness, because corrupt state keeps it from applying an entry.
     ///
-    ///  Until its next start, the replica
-    /// is a witness: it votes and keeps the log, but applies and proposes no writes. `applied`
-    /// stays, so none of the later entries is purged. It can still own its partition, and then
-    /// serves the state keys that no skipped entry changes.
+    /// Until its next start, the replica votes and keeps the log, but applies and proposes no
+    /// writes. `applied` stays, so none of the later entries is purged. It can still own its
+    /// partition, and then serves the state keys that no skipped entry changes.
     pub fn become_witness(&self, error: &Error) {
         self.is_witness.store(true, Ordering::Release);
         tracing::error!(
@@ -150,13 +149,15 @@ impl GroupState {
         }
     }
 
-    /// Writes the replica's record, unless the replica was dropped.
+    /// Runs `write`, which stores the node's record of this replica, unless the replica was
+    /// dropped.
     pub fn while_held(&self, write: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
         let held = self.is_held.lock();
         if *held { write() } else { Err(Error::Stopped) }
     }
 
-    /// Writes the last record of the replica; nothing overwrites it afterwards.
+    /// Marks the replica as dropped and runs `write`, which stores its last record. `while_held`
+    /// cannot overwrite that afterwards.
     pub fn leave(&self, write: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
         let mut held = self.is_held.lock();
         *held = false;

@@ -1,4 +1,5 @@
-//! Finds the actors, buckets and shards that take much of the disk, without reading their rows.
+//! Finds the actors that take much of the disk, without reading their rows. The buckets of state
+//! stores and the shards of topics are stored like actors, and are found too.
 //!
 //! The store knows the size of any range of keys. A range that is too large is halved between two
 //! actors, again and again, until it is small or has only one actor. So the work grows with the
@@ -42,21 +43,23 @@ fn search(
         }
 
         let last = view.scan_back(StateTable::State, rows.clone(), 1)?.pop();
-        let Some((first, (last, _))) = first_key_in(rows.clone())?.zip(last) else {
+        let first = first_key_in(rows.clone())?;
+        let (Some(first), Some((last, _))) = (first, last) else {
             continue;
         };
         let (actor, actor_rows) = keyspace::parse_actor_rows(StateTable::State, &first)?;
         if last < actor_rows.end {
+            // The range has only this actor.
             let bytes = view.stored_bytes(StateTable::State, actor_rows)?;
             found.extend((bytes > limit).then_some((actor, bytes)));
             continue;
         }
 
         let middle = first_key_in(middle_key(&first, &last)..rows.end.clone())?.unwrap_or(last);
-        let boundary = keyspace::parse_actor_rows(StateTable::State, &middle)?
-            .1
-            .start
-            .max(actor_rows.end);
+        // Divide where the middle actor begins, but keep at least the first actor in the lower
+        // half.
+        let (_, middle_actor_rows) = keyspace::parse_actor_rows(StateTable::State, &middle)?;
+        let boundary = middle_actor_rows.start.max(actor_rows.end);
         pending.extend([actor_rows.start..boundary.clone(), boundary..rows.end]);
     }
     Ok(found)

@@ -1,9 +1,9 @@
 //! The copy of the meta state on a node without a replica of the meta group, so that the node knows
-//! the table and the settings after a restart even if it reaches no other node.
+//! the placement table and the settings after a restart even if it reaches no other node.
 //!
 //! Its rows are those of a replica, under a prefix of their own. Nothing is synced: an older copy
 //! is good enough for a start, and updates from other nodes bring the rest. A whole state is
-//! written under a new prefix, and the record changes to that prefix in the same batch.
+//! written under a new prefix, and the record that locates the copy is updated in the same batch.
 
 use std::sync::Arc;
 

@@ -10,8 +10,8 @@
 //! quorum may have lost entries that followers have seen. So a follower with a lower generation
 //! gets the whole state, and a follower with a higher one gets nothing.
 //!
-//! Invariants: the position never falls; the state belongs to the position; the tail has every
-//! command after `from`.
+//! Invariants: the position never falls; the state belongs to the position; the tail (the kept
+//! commands) has every command after `tail_after`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -209,9 +209,10 @@ impl MetaPublisher {
                     .collect();
                 if !fresh.is_empty() {
                     let state = Arc::make_mut(&mut current.state);
-                    fresh
-                        .iter()
-                        .for_each(|(_, command)| dirty.extend(state.apply(command).1));
+                    for (_, command) in &fresh {
+                        let (_, changed_keys) = state.apply(command);
+                        dirty.extend(changed_keys);
+                    }
                 }
 
                 fresh

@@ -23,9 +23,9 @@ use super::SCAN_STEP;
 use super::write_batch::WriteBatch;
 use crate::convert::{ClockRecord, DroppedCount, ReplicaPrefixes, Storable};
 
-/// The number of log entries in one generation of last-write records. Only the current and the
-/// previous generation are kept, which bounds their number. A node repeats a write only within
-/// seconds.
+/// The number of log entries in one generation of last-write records, by which an actor's repeated
+/// write is recognised. Only the current and the previous generation are kept, which bounds their
+/// number. A node repeats a write only within seconds.
 const ENTRIES_PER_GENERATION: u64 = 1 << 20;
 
 /// The singleton rows of a partition, decoded.
@@ -188,6 +188,7 @@ impl PartitionRows for PartitionTables<'_> {
     }
 
     fn set_revision_offset(&mut self, offset: u64) -> Result<(), Error> {
+        // The offset is stored as the revision of an empty value.
         let row = StoredValue {
             expires_at: None,
             revision: offset,
@@ -289,6 +290,7 @@ impl PartitionRows for PartitionTables<'_> {
             for (key, row) in &rows {
                 let (_, _, name) = keyspace::parse_reminder(key)?;
                 let mut reminder = StoredReminder::decode(row)?;
+                // The data of all reminders together may not fit into memory.
                 reminder.spec.data = None;
                 reminders.push((name, reminder));
             }

@@ -38,6 +38,7 @@ impl<V: Deref<Target: StateView> + Send + Sync> StateView for RangeView<V> {
         rows: Range<Bytes>,
         visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
+        // System rows belong to no actor, so they are not filtered.
         match self.range.filter(|_| table != StateTable::System) {
             Some(range) => visit_actors(
                 &*self.view,
@@ -66,8 +67,8 @@ impl<V: Deref<Target: StateView> + Send + Sync> StateView for RangeView<V> {
     }
 }
 
-/// Visits the rows of the actors for which `is_wanted` holds. Skipping another actor costs only a
-/// few rows, however many it has.
+/// Visits the rows of the actors for which `is_wanted` holds. Skipping an unwanted actor costs only
+/// a few rows, however many it has.
 pub fn visit_actors(
     view: &(impl StateView + ?Sized),
     table: StateTable,
@@ -98,10 +99,10 @@ pub fn visit_actors(
                 }
             }
 
-            skipped += usize::from(!is_included);
             if is_included {
                 visitor(key, value)
             } else {
+                skipped += 1;
                 skipped < MAX_SKIPPED_BEFORE_SEEK
             }
         })?;
@@ -109,6 +110,7 @@ pub fn visit_actors(
         if skipped < MAX_SKIPPED_BEFORE_SEEK {
             return parse_error.map_or(Ok(()), Err);
         }
+        // The visit has stopped in an unwanted actor with many rows. Seek past it.
         rows.start = actor_end;
     }
 }

@@ -6,8 +6,8 @@
 //! expired. Calls may read the disk, so they belong on a blocking thread. Those whose names begin
 //! with `cached` never do.
 //!
-//! A witness has skipped entries. It reads only single state keys that none of them changes; all
-//! other reads fail.
+//! A witness is a replica that has met corrupt rows, and has skipped log entries since. It reads
+//! only single state keys that none of them changes; all other reads fail.
 //!
 //! Listing actors seeks from actor to actor (`seek`), so an actor with a million keys costs as
 //! little as one with few.
@@ -417,7 +417,7 @@ impl PartitionReader {
     }
 
     /// Lists reminders by due time, with their actors and names but without their data. Those of
-    /// services are left out.
+    /// internal services, such as workflows, are left out.
     ///
     /// # Errors
     ///
@@ -496,7 +496,8 @@ impl PartitionReader {
             .collect()
     }
 
-    /// Returns the first intents of a range, each with its record.
+    /// Returns the first intents of a range, each with its record. An intent notes a write that an
+    /// owner has held only in memory.
     ///
     /// # Errors
     ///
@@ -522,8 +523,8 @@ impl PartitionReader {
         Ok(intents)
     }
 
-    /// Lists the actors that have visible state or reminders, in key order. Those of services are
-    /// left out.
+    /// Lists the actors that have visible state or reminders, in key order. The entries of internal
+    /// services, such as workflows, are left out.
     ///
     /// # Errors
     ///
@@ -591,8 +592,9 @@ impl PartitionReader {
 
             for pair in &step {
                 if accepted < limit && bytes < SCAN_BYTES && accept(pair)? {
+                    let (key, value) = pair;
                     accepted += 1;
-                    bytes += pair.0.len() + pair.1.len();
+                    bytes += key.len() + value.len();
                 }
             }
         }

@@ -1,11 +1,11 @@
-//! The copy of the registry's rows on a node without a replica of the registry's group, so that the
-//! node can serve requests after a restart even if it reaches no other node.
+//! The copy of the service registry's rows on a node without a replica of the registry's group, so
+//! that the node can serve requests after a restart even if it reaches no other node.
 //!
 //! As for [`super::meta_copy`], changes are not synced, and the rows are under a prefix of their
 //! own.
 //!
-//! After a recovery, the log may have other entries under the same indexes. So a copy is used only
-//! in the recovery generation in which it was written.
+//! After a recovery from a lost majority, the log may have different entries under the same
+//! indexes. So a copy is used only in the recovery generation in which it was written.
 
 use std::sync::Arc;
 
@@ -125,8 +125,8 @@ impl RegistryCopy {
         self.db.flush()?;
 
         let mut batch = StateBatch::default();
-        // The record is read again, because an earlier call may have failed after it has changed
-        // the record.
+        // Read the old copy's prefix from the store, not from `self`: an earlier call may have
+        // failed after it changed the stored one.
         if let Some(former) = self::row_prefix(&*self.db)? {
             delete_rows(&mut batch, former);
         }

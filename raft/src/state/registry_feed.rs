@@ -1,4 +1,4 @@
-//! The most recent changes of the registry, for the nodes that follow it.
+//! The most recent changes of the service registry, for the nodes that follow it.
 //!
 //! Every node keeps the registry's rows in memory, and follows a replica: its own, or one on
 //! another node. It gets the commands after its position as long as they are kept here, and else a
@@ -33,7 +33,9 @@ pub struct RegistryFeed {
 struct RegistryTail {
     commands: VecDeque<(u64, Arc<RegistryCommand>)>,
     bytes: usize,
+    /// The log index after which the kept commands begin.
     from: u64,
+    /// The last applied log index.
     index: u64,
 }
 
@@ -92,6 +94,7 @@ impl RegistryFeed {
         }
 
         let first = tail.commands.partition_point(|(index, _)| *index <= after);
+        // The command that reaches the limit is still included.
         let mut bytes = 0;
         let fits = |(_, command): &&(u64, Arc<RegistryCommand>)| {
             let fits = bytes < limit;
@@ -115,8 +118,9 @@ impl RegistryFeed {
     }
 }
 
-/// Returns the part of a command that followers need. The bytes are copied, because a slice would
-/// keep the whole request in memory.
+/// Returns the part of a command that followers need: its writes, without those of large rows,
+/// which only replicas store. The bytes are copied, because a slice would keep the whole request in
+/// memory.
 fn for_followers(command: &RegistryCommand) -> RegistryCommand {
     let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
     let writes = command.writes.iter().filter_map(|write| match write {

@@ -1,5 +1,8 @@
-//! The registry's rows in the state store. A row has the format of an actor's value: its revision,
-//! then its bytes.
+//! The service registry's rows in the state store. A row has the format of an actor's value: its
+//! revision, then its bytes.
+//!
+//! The *outcome* of each recent command is stored too, so that a repeat gets the same response. A
+//! second key orders the outcomes by log index, so that the oldest can be deleted.
 
 use bytes::Bytes;
 use callboard_machine::registry::RegistryRows;
@@ -18,8 +21,9 @@ const MAX_FORGOTTEN_PER_COMMAND: usize = 2;
 pub struct RegistryTables<'a> {
     pub rows: &'a mut WriteBatch,
     pub row_prefix: u64,
-    /// All outcomes whose order keys are below this one are forgotten. The next search begins here:
-    /// until a compaction, the store would read the deleted keys again with each command.
+    /// All outcomes whose order keys are below this one are forgotten. The next search begins here.
+    /// Otherwise, until a compaction, the store would read the deleted keys again with each
+    /// command.
     pub forgotten_before: &'a mut Bytes,
 }
 
@@ -167,6 +171,7 @@ pub fn copy_rows(
         .map(decode)
         .collect::<Result<Vec<RegistryRow>, Error>>()?;
 
+    // Only a full page may have a successor.
     let next = rows
         .last()
         .filter(|_| bytes >= limit)

@@ -10,7 +10,8 @@ use tokio::sync::watch;
 
 use crate::convert::corrupt;
 
-/// The node's allocator of row prefixes. It also signals when the users of a prefix change.
+/// The node's allocator of row prefixes. It also signals when the replicas that use a prefix
+/// change.
 pub struct RowPrefixes {
     db: Arc<dyn StateDb>,
     next: Mutex<u64>,

@@ -1,4 +1,5 @@
-//! Deletes rows only once no replica uses them, since the halves of a split share one row prefix.
+//! Deletes rows only once no replica uses them, since the halves of a split share one row prefix
+//! (the number at the start of each of their keys).
 //!
 //! A replica leaves a prefix when it is dropped or gets a snapshot. If it was the last user, the
 //! prefix is deleted as a whole. Otherwise a *sweep* deletes the rows of its actors, step by step.
@@ -76,9 +77,9 @@ pub fn clocks(view: &dyn StateView) -> Result<Vec<ReplicaClock>, Error> {
 /// Estimates the mean size of a partition's values and reminders on this node, in bytes. Returns
 /// `None` if the node has no partition, or a sweep is pending.
 ///
-/// The rows of a half that has left stay in the files until a compaction. So that half still
-/// counts: otherwise a node that gives its partitions away would see the last ones grow, and split
-/// them. Its new node measures it exactly.
+/// The rows of a half that has left this node stay in the files until a compaction, so that half
+/// still counts as a partition. Otherwise a node that gives its partitions away would see the last
+/// ones grow, and split them. The node that has received the half measures it exactly.
 pub fn mean_bytes(view: &dyn StateView) -> Result<Option<u64>, Error> {
     let mut partitions = [records(view)?, forks(view)?].concat();
     partitions.retain(|(group, _)| matches!(group, GroupId::Partition(id) if id.holds_actors()));
@@ -116,8 +117,8 @@ pub fn mark_for_sweep(batch: &mut StateBatch, vacated: ReplicaPrefixes) {
     );
 }
 
-/// Deletes the tables of these prefixes that have no user any more. The caller must have got the
-/// prefixes from a replica: those of a snapshot that is being received have no user either.
+/// Deletes the tables of these prefixes that have no user any more. Pass only prefixes that a
+/// replica has had: a snapshot that is being received has no user either, and would be deleted.
 pub fn clear_unused(db: &dyn StateDb, vacated: ReplicaPrefixes) -> Result<(), Error> {
     let users = users(&*db.view()?)?;
     let is_unused = |table| {

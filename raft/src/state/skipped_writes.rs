@@ -1,5 +1,5 @@
-//! Tracks the state keys that a witness must not serve, because an entry that it has skipped may
-//! have changed them.
+//! Tracks the state keys that a witness must not serve. A witness is a replica that has met corrupt
+//! rows and skips log entries from then on, so any key that such an entry changes is stale.
 //!
 //! Such an entry may have been acknowledged: before a crash, or by another owner. The log keeps it,
 //! so each start finds the same keys again. Other rows, such as reminders and events, are not
@@ -30,7 +30,8 @@ impl SkippedWrites {
             | PartitionCommand::Noop { .. }
             | PartitionCommand::Split(_) => {}
             PartitionCommand::Actor(command) => self.add_ops(command),
-            // A restore has begun or ended, and the header does not show that.
+            // A restore has begun or ended. The witness does not apply that, so it cannot tell
+            // which keys clients may read.
             PartitionCommand::Batch(batch) if batch.hold.is_some() => self.add_all(),
             PartitionCommand::Batch(batch) => batch
                 .commands

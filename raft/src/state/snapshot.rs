@@ -5,7 +5,7 @@
 //! view that also has the id of the last applied entry, so rows and log id always match. A chunk is
 //! a stored record with a checksum; the last one has the number of all rows.
 //!
-//! The receiver checks everything. It stages the rows under a prefix that no record refers to
+//! The receiver checks everything. It stages the rows under a prefix that no replica uses
 //! ([`stage`]). Only a snapshot that is complete, in order and of the promised log id becomes
 //! [`StagedRows`], which the group can switch to. The rows of a broken snapshot are deleted; if the
 //! node crashes before, the next start deletes them. A snapshot from another node is staged as a

@@ -1,8 +1,9 @@
 //! Applies the content of log entries: a partition's commands, the meta group's, or the registry's.
 //!
-//! The state store calls [`StateMachine`] for each entry. It keeps the decoded header of its group,
-//! writes rows through the [`WriteBatch`], and publishes effects only after the batch has been
-//! stored ([`StateMachine::publish_stored`]), so that an observer never sees an effect without its rows.
+//! The state store calls [`StateMachine`] for each entry. It keeps the decoded header of its group
+//! (the single rows, such as owner and clock), writes rows through the [`WriteBatch`], and
+//! publishes effects only after the batch has been stored ([`StateMachine::publish_stored`]), so
+//! that an observer never sees an effect without its rows.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -71,7 +72,7 @@ impl LiveHeader {
         self.hold.read().clone()
     }
 
-    /// The splits that the partition comes from. A witness tracks them, too.
+    /// The splits that the partition comes from.
     pub fn lineage(&self) -> Arc<PartitionLineage> {
         self.lineage.read().clone()
     }
@@ -124,7 +125,7 @@ pub struct RegistryMachine {
 }
 
 impl RegistryMachine {
-    /// Creates the rules. Applied commands go to `feed` when their batch is stored.
+    /// Creates the machine. Applied commands go to `feed` when their batch is stored.
     pub fn new(feed: Arc<RegistryFeed>) -> Self {
         Self {
             feed,
@@ -147,8 +148,8 @@ pub struct PartitionMachine {
 }
 
 impl PartitionMachine {
-    /// Creates the rules. When a batch is stored, its header goes to `live_header` and its effects to
-    /// `observer`.
+    /// Creates the machine. When a batch is stored, its header goes to `live_header` and its
+    /// effects to `observer`.
     pub fn new(
         partition: PartitionId,
         live_header: Arc<LiveHeader>,
@@ -174,7 +175,7 @@ pub struct MetaMachine {
 }
 
 impl MetaMachine {
-    /// Creates the rules. Applied commands go to `publisher` when their batch is stored.
+    /// Creates the machine. Applied commands go to `publisher` when their batch is stored.
     pub fn new(publisher: Arc<MetaPublisher>) -> Self {
         Self {
             state: MetaState::default(),
@@ -283,7 +284,9 @@ impl StateMachine {
         }
     }
 
-    /// Applies a command that needs no rows on a witness, changing only the header in memory.
+    /// Applies a command on a witness (a replica that skips writes because of corrupt rows),
+    /// changing only the header in memory. Returns `None` if the command needs rows.
+    ///
     /// So a witness counts the same epochs and splits as every other replica, but it makes no
     /// child. The caller never stores `rows`.
     ///

@@ -7,6 +7,9 @@
 //! stored. The writes run on the async thread, because without a write-ahead log they take
 //! microseconds. A write that must wait hands the thread's other tasks to another thread.
 //!
+//! A replica that meets corrupt rows becomes a *witness*: it still votes and keeps its log, but
+//! skips all later writes.
+//!
 //! Invariants: the rows under a prefix always reflect exactly the entries up to their applied id;
 //! a response is never sent before its rows can be read.
 
@@ -164,9 +167,10 @@ impl StateStore {
             return Ok(());
         };
 
+        // A repeated split leaves the lineage unchanged, and must not make a second child.
         if split.forks && parent.header.lineage != applied.lineage {
-            // Another thread may hold the allocator's lock during a stalled write. The same is true
-            // of the lock of `while_held` below.
+            // This may block: another thread may hold the allocator's lock during a stalled write.
+            // The same is true of the lock of `while_held` in `store`.
             let system_prefix = block_in_place(|| self.row_prefixes.allocate())?;
             fork::write(
                 rows,
@@ -202,7 +206,7 @@ impl StateStore {
         if let Some(tap) = &mut self.tap {
             let writes = rows.end_capture();
             let clock = match proposal {
-                // The log of the registry has no clock.
+                // The log of the registry has no clock, so use this node's wall clock.
                 LogProposal::Registry(_) if writes.is_some() => Timestamp::default()
                     .saturating_add(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
                 LogProposal::Partition(_) | LogProposal::Meta(_) | LogProposal::Registry(_) => {
@@ -322,7 +326,8 @@ impl RaftStateMachine<TypeConfig> for StateStore {
                     self.state.skipped.lock().add_all();
                 }
                 unstored_entries = 0;
-                if let Some((response, responder)) = self.skip_entry(&entry)?.zip(responder) {
+                let response = self.skip_entry(&entry)?;
+                if let (Some(response), Some(responder)) = (response, responder) {
                     responder.send(response);
                 }
                 continue;

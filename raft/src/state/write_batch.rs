@@ -18,8 +18,8 @@ use callboard_storage::{Error, KeyValue, StateBatch, StateDb, StateTable, keyspa
 /// Up to this many keys are deleted one by one, more keys as a range. Each deleted range slows down
 /// later reads near it a little.
 const MAX_SINGLE_DELETES: usize = 64;
-/// The limit on single deletes for the rows of a shard, which may have 16 events each. The store
-/// reclaims the disk space of deleted ranges early.
+/// The limit on single deletes for the rows of a topic's shard. It is lower because a row may have
+/// 16 events, and because the store reclaims the disk space of a shard's deleted ranges early.
 const MAX_SINGLE_SHARD_DELETES: usize = 4;
 
 /// Writes that are not stored yet, and reads that see them.
@@ -117,7 +117,8 @@ impl WriteBatch {
         self.writes.insert((table, key), None);
     }
 
-    /// Deletes every row of `range`.
+    /// Deletes every row of `range`. In the state table, a backup records this as the deletion of
+    /// all values of one actor.
     ///
     /// # Errors
     ///
@@ -156,8 +157,8 @@ impl WriteBatch {
         Ok(())
     }
 
-    /// Deletes up to `max_single_deletes` rows one by one, and more as a range. Returns whether the range
-    /// had any rows.
+    /// Deletes up to `max_single_deletes` rows one by one, and more as a range. Returns whether the
+    /// range had any rows.
     fn clear(
         &mut self,
         table: StateTable,
@@ -230,6 +231,7 @@ impl WriteBatch {
                 if !is_deleted {
                     first = Some(key);
                 }
+                // Continue only past deleted keys.
                 is_deleted
             })?;
         }

@@ -1,4 +1,5 @@
-//! The conformance cases for the log store and its marks.
+//! The conformance cases, which every storage engine must pass, for the log store and for its
+//! *marks*: small records outside that store that say how far each log has come.
 
 use std::ops::Range;
 
@@ -261,6 +262,7 @@ pub(super) fn reading_outside_the_log_returns_what_is_there(engine: &mut dyn Con
 }
 
 pub(super) fn groups_do_not_touch_each_other(engine: &mut dyn ConformanceEngine) {
+    // In keys, partitions 254 and 255 are the groups 255 and 256, on both sides of a byte boundary.
     let groups = [
         GroupId::Meta,
         P0,
@@ -279,7 +281,8 @@ pub(super) fn groups_do_not_touch_each_other(engine: &mut dyn ConformanceEngine)
     }
 
     commit(&*stores.log, P0, [LogWrite::Truncate { from: 0 }]);
-    commit(&*stores.log, groups[3], [LogWrite::RemoveGroup]);
+    let [.., removed, after_removed] = groups;
+    commit(&*stores.log, removed, [LogWrite::RemoveGroup]);
     commit(
         &*stores.log,
         P1,
@@ -294,10 +297,13 @@ pub(super) fn groups_do_not_touch_each_other(engine: &mut dyn ConformanceEngine)
         assert_eq!(all_entries(log, P0), []);
         assert_eq!(log.slot(P0, LogSlot::Vote).unwrap(), Some(bytes("p0")));
         assert_eq!(all_entries(log, P1), entries(2..3, "p1"));
-        assert_eq!(all_entries(log, groups[3]), []);
-        assert_eq!(log.slot(groups[3], LogSlot::Vote).unwrap(), None);
-        assert_eq!(all_entries(log, groups[4]), entries(0..3, "p255"));
-        assert_eq!(log.groups().unwrap(), [GroupId::Meta, P0, P1, groups[4]]);
+        assert_eq!(all_entries(log, removed), []);
+        assert_eq!(log.slot(removed, LogSlot::Vote).unwrap(), None);
+        assert_eq!(all_entries(log, after_removed), entries(0..3, "p255"));
+        assert_eq!(
+            log.groups().unwrap(),
+            [GroupId::Meta, P0, P1, after_removed]
+        );
     });
 }
 

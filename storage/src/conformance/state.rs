@@ -1,4 +1,7 @@
-//! The conformance cases for the state store.
+//! The conformance cases for the state store, which every storage engine must pass.
+//!
+//! A *crash* loses what was not flushed. A *row prefix* is the number that begins all keys of one
+//! replica, and to *ingest* is to load sorted pairs in bulk.
 
 use std::ops::Range;
 
@@ -72,7 +75,9 @@ pub(super) fn emptying_a_range_takes_its_keys_and_nothing_else(engine: &mut dyn 
     let stores = engine.open();
     let key = |n: u32| bytes(&format!("k{n:05}"));
     let mut batch = StateBatch::default();
-    (0..3_000).for_each(|n| batch.put(StateTable::State, key(n), bytes("v")));
+    for n in 0..3_000 {
+        batch.put(StateTable::State, key(n), bytes("v"));
+    }
     put(&mut batch, StateTable::Reminder, "k00100", "other table");
     stores.state.write(batch).unwrap();
 
@@ -117,15 +122,15 @@ pub(super) fn a_crash_takes_what_no_flush_reached_and_nothing_else(
 ) {
     let write = |state: &dyn StateDb, value: &str| {
         let mut batch = StateBatch::default();
-        StateTable::ALL
-            .iter()
-            .for_each(|table| put(&mut batch, *table, "key", value));
+        for table in StateTable::ALL {
+            put(&mut batch, table, "key", value);
+        }
         state.write(batch).expect("write");
     };
     let check = |state: &dyn StateDb, value: &str| {
-        StateTable::ALL
-            .iter()
-            .for_each(|table| assert_eq!(rows(state, *table), [pair("key", value)], "{table:?}"));
+        for table in StateTable::ALL {
+            assert_eq!(rows(state, table), [pair("key", value)], "{table:?}");
+        }
     };
 
     let stores = engine.open();
@@ -203,9 +208,9 @@ pub(super) fn a_view_does_not_change(engine: &mut dyn ConformanceEngine) {
 pub(super) fn a_scan_keeps_to_its_range_and_limit(engine: &mut dyn ConformanceEngine) {
     let state = engine.open().state;
     let mut batch = StateBatch::default();
-    ["a", "b", "ba", "c", "d"]
-        .iter()
-        .for_each(|key| put(&mut batch, StateTable::State, key, key));
+    for key in ["a", "b", "ba", "c", "d"] {
+        put(&mut batch, StateTable::State, key, key);
+    }
     put(&mut batch, StateTable::Reminder, "b", "other table");
     state.write(batch).unwrap();
 
@@ -289,19 +294,19 @@ pub(super) fn row_prefixes_do_not_leak_into_each_other(engine: &mut dyn Conforma
     );
 
     let mut batch = StateBatch::default();
-    StateTable::ALL
-        .iter()
-        .for_each(|table| batch.delete_range(*table, keyspace::prefix_range(255)));
+    for table in StateTable::ALL {
+        batch.delete_range(table, keyspace::prefix_range(255));
+    }
     state.write(batch).unwrap();
 
     for row_prefix in row_prefixes {
         let range = keyspace::prefix_range(row_prefix);
         let count = |table| {
             let rows = state.scan(table, range.clone(), usize::MAX).expect("scan");
-            assert!(
-                rows.iter()
-                    .all(|(key, _)| keyspace::split_prefix(key).expect("key").0 == row_prefix)
-            );
+            for (key, _) in &rows {
+                let (key_prefix, ..) = keyspace::split_prefix(key).expect("key");
+                assert_eq!(key_prefix, row_prefix);
+            }
             rows.len()
         };
         let expected = if row_prefix == 255 {

@@ -7,7 +7,8 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-/// The exclusive upper bound on the rows that a short scan returns before it misses.
+/// The exclusive upper bound on the rows that a short scan returns before it gives up and reports a
+/// cache miss.
 const ROWS_BEFORE_MISS: usize = 4;
 
 /// How often a randomized state store has each outcome. The probabilities are from 0 to 1.

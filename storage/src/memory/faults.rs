@@ -124,7 +124,8 @@ impl DiskHealth {
         self.check_writable()
     }
 
-    /// Returns whether a compaction succeeds. A store with the corruption mark begins none.
+    /// Simulates a compaction, and returns whether it has succeeded. A store with the corruption
+    /// mark does not compact.
     pub fn compact(&mut self) -> bool {
         if self.has_corruption_mark {
             return false;

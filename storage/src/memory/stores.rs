@@ -17,9 +17,10 @@ use crate::{
     ReplicaClock, ScanReach, StateBatch, StateDb, StateTable, StateView, keyspace,
 };
 
-/// Both stores, opened by one process.
+/// The log, mark and state stores of one process.
 pub(super) struct MemoryStores {
     pub(super) disk: Arc<DiskState>,
+    /// The disk's crash count when the stores were opened. They are invalid once it has changed.
     pub(super) crashes_at_open: CrashCount,
     pub(super) expiry: ExpiryFilter,
 }
@@ -95,6 +96,7 @@ impl LogDb for MemoryStores {
 
         let mut found = Vec::new();
         let mut total_bytes = 0;
+        // `BTreeMap::range` would panic on an inverted range.
         let log = data.log.get(&group).filter(|_| range.start < range.end);
         for (&index, entry) in log
             .into_iter()
@@ -224,7 +226,8 @@ impl StateDb for MemoryStores {
             return self.visit(table, range, visitor).map(CacheLookup::Hit);
         };
 
-        // If the range has fewer rows, the tombstones are after the last one.
+        // Only a visitor that stops the scan makes it a hit. If the range runs out of rows first,
+        // the scan still misses, as if it had given up on tombstones after the last row.
         let mut outcome = CacheLookup::Miss;
         self.visit(table, range, &mut |key, value| {
             if rows_left == 0 {

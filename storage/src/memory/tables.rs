@@ -133,8 +133,8 @@ impl TableCopies {
     }
 }
 
-/// A copy of the state. It stays valid after a crash, because it can only contain data that was
-/// read before.
+/// A point-in-time copy of the state. Unlike the stores, it stays readable after a crash: it only
+/// has data that the process could already read before.
 pub(super) struct MemoryView {
     pub(super) rows: TableCopies,
     /// The flushed rows, if the store is randomized. Only they count for a size then.

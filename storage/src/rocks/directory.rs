@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use super::{mark_file, verify};
 use crate::Error;
 
-/// The disk format that this program reads and writes. The next one is 7: a number that differs in
-/// one bit from an earlier one means that the file is corrupt.
+/// The disk format that this program reads and writes. The next one must be 7: 5 and 6 differ from
+/// a known format in only one bit, and such a number is taken for a corrupt file.
 pub const FORMAT: u32 = 4;
 /// The formats of the builds before the first release.
 const OUTDATED_FORMATS: [u32; 2] = [1, 2];
@@ -210,6 +210,8 @@ fn create_dir_durably(path: &Path) -> std::io::Result<PathBuf> {
         .count();
     fs::create_dir_all(path)?;
     let path = path.canonicalize()?;
+
+    // A new directory is durable once its parent is synced.
     path.ancestors()
         .skip(1)
         .take(missing_levels)
@@ -252,7 +254,7 @@ const MAX_LOCK_FILE_BYTES: u64 = 32;
 
 fn locked_error(dir: &Path, file: &mut File) -> Error {
     let mut text = String::new();
-    // Without a readable pid the message is only shorter.
+    // A failed read is ignored: the message then only lacks the pid.
     let read = file.take(MAX_LOCK_FILE_BYTES).read_to_string(&mut text);
     let holder = match (read, text.trim().parse::<u32>()) {
         (Ok(_), Ok(pid)) => format!(" (pid {pid})"),
@@ -293,7 +295,7 @@ pub(super) fn open_error(action: &'static str, directory: &Path, error: rocksdb:
         return Error::io(action, error);
     }
 
-    // The user chooses the path, so it may have any words.
+    // Remove the path from the text: the user chooses it, so it could contain the phrases below.
     let text = error.as_ref().replace(&*directory.to_string_lossy(), "");
     let mentions = |phrase: &str| text.contains(phrase);
     if mentions("unsupported format_version") {

@@ -1,4 +1,5 @@
-//! The log store in RocksDB.
+//! The log store in RocksDB. The column family `log` has the Raft entries of all groups. `meta` has
+//! each group's *slots*: single values such as its vote.
 //!
 //! For each group this module keeps three bounds in memory: the first valid index, the last
 //! index, and the index below which the bytes are deleted. So no iterator starts below the first
@@ -42,8 +43,8 @@ pub struct RocksLog {
 
 #[cfg(test)]
 impl RocksLog {
-    /// Makes the next commit begin a new file. The former files stay, because other rows in them
-    /// are not flushed.
+    /// Makes the next commit begin a new file of the write-ahead log. The earlier files stay,
+    /// because other rows in them are not flushed.
     pub fn begin_next_file(&self) {
         self.db
             .flush_cf(self.log_family())
@@ -111,6 +112,7 @@ impl RocksLog {
         Ok(self.groups.read().is_empty())
     }
 
+    /// Reads the random id that shows which state store belongs to this log store.
     pub fn pairing_id(&self) -> Result<Option<Bytes>, Error> {
         self.get(self.meta_family(), &keyspace::log_pairing())
     }
@@ -128,7 +130,7 @@ impl RocksLog {
     }
 
     /// Reads the bounds of all groups: first those with slots, then those that only have entries.
-    /// Each of the latter needs one step.
+    /// Each of the latter costs one seek.
     fn recover(&self) -> Result<BTreeMap<GroupId, LogBounds>, Error> {
         let mut groups = BTreeMap::new();
         let mut rows = self.iterate(self.meta_family(), &keyspace::log_meta_range());
@@ -158,6 +160,7 @@ impl RocksLog {
         &self,
         groups: &mut BTreeMap<GroupId, LogBounds>,
     ) -> Result<(), Error> {
+        // Keys of entries also begin with the group, so this range covers them all.
         let mut remaining = keyspace::log_meta_range();
         loop {
             let rows = self.iterate(self.log_family(), &remaining);
@@ -392,7 +395,8 @@ impl LogDb for RocksLog {
     ) -> Result<Vec<LogEntry>, Error> {
         let bounds = self.bounds(group);
         let start = range.start.max(bounds.first);
-        // Above the last entry there may be the tombstone of a truncation.
+        // Stop at the last entry, so that the iterator need not pass the tombstones of a
+        // truncation.
         let end = range
             .end
             .min(bounds.last.map_or(0, |last| last.saturating_add(1)));

@@ -1,10 +1,11 @@
-//! The file with the marks of all logs. It lies beside the log store, so that a fault of that store
-//! does not reach it.
+//! The file with the marks of all logs. A mark says how far a group's log has come, which shows
+//! after a restart whether the log has lost its end. The file lies beside the log store, so that a
+//! fault of that store does not reach it.
 //!
-//! The file is a row of slots, one for each group. A slot has the group, the mark and a checksum; a
-//! free slot has only zeros. Slots are overwritten in place, and none crosses a sector. So a power
-//! cut leaves the old or the new content of each. A slot with a wrong checksum counts as free: the
-//! log itself is still there.
+//! The file is an array of slots, one for each group. A slot has the group, the mark and a
+//! checksum; a free slot has only zeros. Slots are overwritten in place, and none crosses a sector.
+//! So a power cut leaves the old or the new content of each. A slot with a wrong checksum counts as
+//! free: the log itself is still there.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -62,8 +63,9 @@ pub fn open(directory: &Path) -> Result<Arc<dyn MarkDb>, Error> {
         .read_to_end(&mut bytes)
         .map_err(to_error)?;
 
+    let (slots, _incomplete_slot) = bytes.as_chunks::<SLOT_BYTES>();
     let mut content = MarkFileContent::default();
-    for (index, slot) in bytes.as_chunks::<SLOT_BYTES>().0.iter().enumerate() {
+    for (index, slot) in slots.iter().enumerate() {
         if let Some((group, _)) = decode(slot) {
             content.slot_by_group.insert(group, index);
             content.slots.push(*slot);

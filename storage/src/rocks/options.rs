@@ -53,16 +53,18 @@ const BLOOM_BITS: f64 = 10.0;
 pub struct StoreMemory {
     block_cache: Cache,
     write_buffers: WriteBufferManager,
-    /// The plan of the disk. On a small disk, rows are flushed earlier.
+    /// The sizes of buffers and files that suit the disk. On a small disk, rows are flushed
+    /// earlier.
     disk: DiskPlan,
 }
 
 impl StoreMemory {
     pub fn new(bytes: usize, disk: DiskPlan) -> Self {
         let block_cache = Cache::new_lru_cache(bytes);
+        let allows_stall = false;
         let write_buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
             bytes / 2,
-            false,
+            allows_stall,
             block_cache.clone(),
         );
         Self {
@@ -88,14 +90,15 @@ fn common_options(memory: &StoreMemory, open_files: Option<usize>, extra: &str) 
     options.set_max_background_jobs(MIN_BACKGROUND_JOBS);
     options.set_bytes_per_sync(BYTES_PER_SYNC);
 
-    // Each of the two instances gets half.
+    // Each of the two instances gets half. To RocksDB, -1 means no limit.
     options.set_max_open_files(
         open_files
             .and_then(|both| i32::try_from(both / 2).ok())
             .unwrap_or(-1),
     );
     if open_files.is_some() {
-        // Each shard of the cache keeps at least one file open, and there are 64 by default.
+        // Each shard of the table cache keeps at least one file open. The default of 64 shards
+        // could exceed the limit, so use 4.
         options.set_table_cache_num_shard_bits(2);
     }
 
@@ -105,7 +108,8 @@ fn common_options(memory: &StoreMemory, open_files: Option<usize>, extra: &str) 
     options
 }
 
-/// Options of a column family whose flushes and compactions fit into the reserve of the disk.
+/// Options of a column family whose flushes and compactions fit into the disk space that is kept
+/// free for them.
 fn sized_family(disk: DiskPlan) -> Options {
     let mut options = Options::default();
     options.set_write_buffer_size(disk.write_buffer() as usize);
@@ -169,7 +173,8 @@ pub fn state_db(
     let jobs =
         format!("max_background_flushes={flushes};max_background_compactions={compactions};");
     let mut options = common_options(memory, open_files, &jobs);
-    // Only one compaction at a time can leave level 0, and writes stall when that level is full.
+    // Only one compaction at a time can move files out of level 0, and writes stall when that level
+    // is full. So let that compaction use several threads.
     options.set_max_subcompactions(compactions.into());
     options.set_atomic_flush(true);
     options
@@ -180,8 +185,8 @@ pub fn state_family(memory: &StoreMemory) -> Options {
     let mut blocks = block_options(memory);
     blocks.set_block_size(STATE_BLOCK_BYTES);
     blocks.set_bloom_filter(BLOOM_BITS, false);
-    // In one piece, the filter of a large file is larger than a shard of the cache. Each read would
-    // load it again.
+    // Partition the filters. In one piece, the filter of a large file would not fit into a shard of
+    // the cache, and each read would load it again.
     blocks.set_partition_filters(true);
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
 
@@ -269,7 +274,7 @@ pub fn ingest() -> IngestExternalFileOptions {
 
 /// Makes an iterator fail with `Incomplete` instead of working for long.
 pub fn short_scan(mut options: ReadOptions, reach: ScanReach) -> ReadOptions {
-    /// How many deleted rows and old versions it passes on its way to one row.
+    /// How many deleted rows and old versions the iterator may pass on its way to one row.
     const MAX_SKIPPED_ROWS: u64 = 128;
     options.set_max_skippable_internal_keys(MAX_SKIPPED_ROWS);
     if reach == ScanReach::Memory {

@@ -29,7 +29,8 @@ const PAGE: [u8; 4_096] = [0; _];
 /// The zeros at the end of the write-ahead log in one directory.
 pub struct WalPreallocation {
     directory: PathBuf,
-    /// An upper bound on the zeros that are left. A new file has none until this count reaches 0.
+    /// An upper bound on the zeros that are left. If RocksDB begins a new file, that file gets no
+    /// zeros until this count reaches 0.
     remaining_zeros: usize,
 }
 

@@ -2,8 +2,9 @@
 //!
 //! A deleted range frees its bytes only when a compaction meets it, and RocksDB compacts only while
 //! it gets writes. So a store that has just worked off a large backlog would keep it for as long as
-//! it is idle. The store records deleted ranges of shards, and compacts them when they have enough
-//! bytes on disk. A restart forgets them.
+//! it is idle. The store records the deleted ranges of shards (the parts of a pub/sub topic, each
+//! stored like an actor), and compacts them when they have enough bytes on disk. A restart forgets
+//! them.
 //!
 //! A node that is short of disk space gets no writes either. It compacts whole column families
 //! ([`compact_family`]).
@@ -29,7 +30,8 @@ const MAX_RANGES: usize = 4_096;
 /// The approximate number of files in one step of [`compact_family`].
 const FILES_PER_STEP: usize = 8;
 
-/// The first key of a shard, and the letter of a kind of its rows.
+/// One kind of rows of one shard: the shard's first key, and the letter with which the keys of that
+/// kind begin.
 type ShardRowKind = (Bytes, Option<char>);
 
 /// The deleted ranges of shards that may still be on disk.
@@ -72,7 +74,8 @@ impl DeletedRanges {
             return;
         }
 
-        // A range that has grown meanwhile stays.
+        // Forget the ranges that are handled now. One that has grown meanwhile stays for the next
+        // time.
         self.ranges
             .lock()
             .retain(|row_kind, range| recorded.get(row_kind) != Some(&*range));
@@ -148,7 +151,7 @@ pub fn next_compaction_bytes(db: &DB, family: &ColumnFamily) -> u64 {
     };
     let base_level = int_property("rocksdb.base-level");
 
-    // After its head, the table has a line for each level: its number, its files, and their MiB.
+    // After its header, the table has a line for each level: its number, its files, and their MiB.
     let table = db
         .property_value_cf(family, "rocksdb.levelstats")
         .ok()
@@ -178,8 +181,8 @@ pub fn total_file_bytes(db: &DB, family: &ColumnFamily) -> u64 {
 
 /// Whether the largest step of a compaction is expected to fit on the disk.
 ///
-/// A compaction writes only live rows. If the result depends on their share, this counts them, and
-/// assumes that all files have the same share.
+/// A compaction writes only live rows. If the step would not fit with all its rows, this function
+/// adds up the live ones, and assumes that they make up the same fraction of each file.
 fn compaction_fits(
     db: &DB,
     family: &ColumnFamily,
@@ -194,6 +197,7 @@ fn compaction_fits(
         return true;
     }
 
+    // The step fits if at most the fraction `usable / step_bytes` of the data is live.
     let mut live_budget =
         u128::from(on_disk.max(step_bytes)) * u128::from(usable) / u128::from(step_bytes);
     let mut options = ReadOptions::default();

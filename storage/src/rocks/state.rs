@@ -5,9 +5,9 @@
 //! later reads of the table until a compaction removes it, and many actors are deleted one by one.
 //!
 //! Writes come from async tasks, and take microseconds. But RocksDB stalls them when its flushes or
-//! compactions are behind, and during an ingest. So a write first tries without waiting. Before it
-//! waits, it gives the other tasks of its thread to another thread: the heartbeats of the groups
-//! are among them.
+//! compactions are behind, and during an ingest (a bulk load of sorted rows). So a write first
+//! tries without waiting. Before it waits, it gives the other tasks of its thread to another
+//! thread, so that the Raft heartbeats among them are not delayed.
 //!
 //! See the pages "Atomic flush", "DeleteRange" and "Write Stalls" of RocksDB's wiki.
 
@@ -54,7 +54,7 @@ pub struct RocksState {
     flushing: Mutex<()>,
     next_ingest_number: AtomicU64,
     /// The lock that an ingest holds for writing. RocksDB makes all writes wait for an ingest, even
-    /// those that may not wait.
+    /// those that ask not to wait, so `try_write` checks this lock first.
     ingesting: RwLock<()>,
     /// The bytes that all compactions but one may write at the same time.
     parallel_compaction_bytes: u64,
@@ -293,6 +293,7 @@ impl StateDb for RocksState {
         let written = match self.try_write(self.build_batch(&batch, bytes)?) {
             Some(written) => written,
             None => {
+                // The first attempt has consumed its batch.
                 let writes = self.build_batch(&batch, bytes)?;
                 block_in_place(|| self.inner.db.write_opt(writes, &options::state_write()))
             }
@@ -451,6 +452,7 @@ impl StateDb for RocksState {
 impl RocksState {
     /// Begins or ends a write stall. It needs two files in level 0 of the actors' state.
     pub fn stall_writes(&self, is_stalled: bool) {
+        // 36 is RocksDB's default for stopping writes.
         let max_files = if is_stalled { "2" } else { "36" };
         let options = [
             ("level0_slowdown_writes_trigger", max_files),
@@ -469,7 +471,7 @@ impl RocksState {
         assert_eq!(is_stopped, Some(is_stalled.into()));
     }
 
-    /// Compacts all rows of actor state, so that the filter sees each of them.
+    /// Compacts all rows of actor state, so that the expiry filter sees each of them.
     pub fn filter_all(&self) {
         let mut options = rocksdb::CompactOptions::default();
         options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);

@@ -55,7 +55,8 @@ fn read_with_retries(
 /// Finds the table in `directory` that has caused `error` when the store was opened.
 ///
 /// RocksDB does not name a table whose description is corrupt, so this function loads each table
-/// into a new store in `scratch`. RocksDB may refuse intact tables as well, but with another error.
+/// into a new store in `scratch`. RocksDB may refuse intact tables as well, but with a different
+/// error.
 pub fn find_corrupt_table(
     directory: &Path,
     scratch: &Path,
@@ -93,7 +94,8 @@ fn read_families(
     should_continue: &mut dyn FnMut(u64) -> bool,
 ) -> Result<(), rocksdb::Error> {
     let mut options = Options::default();
-    // The log is checked when the store is opened. Here it would take memory.
+    // Point RocksDB at a directory without a write-ahead log. Replaying the real one would take
+    // memory, and it is checked when the store is opened.
     options.set_wal_dir(scratch);
     options.set_db_log_dir(scratch);
     let family = |name: &&str| {
@@ -103,8 +105,13 @@ fn read_families(
         options.set_block_based_table_factory(&blocks);
         ColumnFamilyDescriptor::new(*name, options)
     };
-    let db =
-        DB::open_cf_descriptors_read_only(&options, directory, families.iter().map(family), false)?;
+    let fails_if_log_exists = false;
+    let db = DB::open_cf_descriptors_read_only(
+        &options,
+        directory,
+        families.iter().map(family),
+        fails_if_log_exists,
+    )?;
 
     for name in families {
         let mut read_options = ReadOptions::default();

@@ -34,8 +34,8 @@ const LAST: u8 = 4;
 /// The result of scanning one file of the log.
 #[derive(Debug, PartialEq, Eq)]
 enum WalContent {
-    /// Complete batches up to `end`, then an incomplete one of `incomplete_bytes` bytes, and then any number of
-    /// zeros.
+    /// Complete batches up to `end`, then an incomplete one of `incomplete_bytes`, and then any
+    /// number of zeros.
     Intact { end: usize, incomplete_bytes: usize },
     /// Complete batches follow a part that cannot be read.
     Corrupt { offset: usize },
@@ -67,7 +67,8 @@ pub fn repair_end(directory: &Path) -> Result<(), Error> {
         }
 
         if incomplete_bytes > 0 {
-            // Later commits are in the next file, so this one was complete.
+            // A later file exists, so all batches of this one were once complete: no crash explains
+            // the incomplete one.
             if index + 1 < files.len() {
                 return Err(corruption_error(file, end));
             }
@@ -160,7 +161,8 @@ fn scan_batches(bytes: &[u8]) -> WalContent {
         .rposition(|byte| *byte != 0)
         .map_or(0, |last| last + 1);
 
-    // Inside a block, a corrupt length hides where the next fragment begins.
+    // A corrupt length hides where the next fragment begins, so try every offset for a complete
+    // batch.
     match (end + 1..end + incomplete_bytes).any(|offset| batch_end(bytes, offset).is_some()) {
         true => WalContent::Corrupt { offset: end },
         false => WalContent::Intact {
@@ -175,7 +177,7 @@ fn scan_batches(bytes: &[u8]) -> WalContent {
 fn batch_end(bytes: &[u8], offset: usize) -> Option<usize> {
     let (mut kind, mut end) = parse_fragment(bytes, offset)?;
     if kind != FIRST {
-        // A fragment that is not a part of a batch is complete by itself.
+        // A fragment of any type but these three is a whole batch by itself.
         return (kind != MIDDLE && kind != LAST).then_some(end);
     }
 
@@ -197,7 +199,9 @@ fn parse_fragment(bytes: &[u8], offset: usize) -> Option<(u8, usize)> {
     let kind = header[6];
 
     let end = offset + HEADER_BYTES + length;
-    if kind == 0 || end > offset - offset % BLOCK_BYTES + BLOCK_BYTES || end > bytes.len() {
+    let block_end = offset - offset % BLOCK_BYTES + BLOCK_BYTES;
+    // Type 0 is what preallocated zeros look like.
+    if kind == 0 || end > block_end || end > bytes.len() {
         return None;
     }
     has_valid_checksum(&bytes[offset..end]).then_some((kind, end))
@@ -215,6 +219,7 @@ fn fragment_start(offset: usize) -> usize {
 /// Whether a fragment matches its checksum, which covers its type and its data, but not its length.
 fn has_valid_checksum(fragment: &[u8]) -> bool {
     let checksum = crc32c::crc32c(&fragment[HEADER_BYTES - 1..]);
+    // The masking of RocksDB's `util/crc32c.h`.
     let masked = checksum.rotate_right(15).wrapping_add(0xa282_ead8);
     fragment[..4] == masked.to_le_bytes()
 }

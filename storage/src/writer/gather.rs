@@ -1,4 +1,4 @@
-//! Decides when a batch waits for more writes. Pure code.
+//! Decides when the log writer waits for more writes before it commits a batch.
 //!
 //! A sync costs as much CPU time as a whole turn, for any number of writes. On a disk that
 //! syncs in 0.2 ms the batches would stay small, and a busy node would spend much of its time on
@@ -10,7 +10,8 @@
 
 use std::time::Duration;
 
-/// The length of a period, in sync times. Under load, the writer spends one of them on the sync.
+/// The length of a period (from the start of one batch to that of the next), in sync times. Under
+/// load, the writer spends one of them on the sync.
 const SYNCS_PER_PERIOD: u32 = 6;
 /// The maximum period. A disk that takes this long for a sync collects enough writes meanwhile.
 const MAX_PERIOD: Duration = Duration::from_millis(4);
@@ -45,8 +46,8 @@ impl GatherPolicy {
         self.average_sync = (self.average_sync * 7 + elapsed.min(MAX_PERIOD)) / 8;
         self.is_under_load = writes >= LOAD_THRESHOLD;
 
-        // A few clients that all wait for this batch send nothing more. The wait only slows them
-        // down.
+        // No late writes suggests a few clients that all wait for this batch. Waiting only slows
+        // them down, so stop it for a while.
         self.cooldown = if late_writes == Some(0) {
             COOLDOWN_BATCHES
         } else {

@@ -1,11 +1,12 @@
-//! The app beside a node, as an SDK runs it: one instance for each actor, which caches what it
-//! has read and written.
+//! The simulated app beside a node. Like an SDK, it has one instance for each actor, which caches
+//! what it has read and written.
 //!
 //! When its node is killed, the app keeps its instances and handlers, and a handler whose caller is
-//! gone runs to its end. Fences, tokens and epochs exist for these cases.
+//! gone (an *orphan*) runs to its end. The product's fencing must keep these from doing harm.
 //!
-//! Such an orphan retries its write until the node's next process accepts it. Without a context it
-//! gives up before `--orphan-timeout` is over: `callboard help turns` names this limit.
+//! An orphan retries its write until the node's next process accepts it. If it does not pass on the
+//! headers that identify its turn, it gives up before `--orphan-timeout` is over, as
+//! `callboard help turns` requires.
 
 mod actor_handler;
 
@@ -62,15 +63,14 @@ pub struct SimApp {
 impl SimApp {
     /// Starts the app on the current runtime.
     pub fn start(world: Arc<World>, host: Host) -> Arc<Self> {
-        let (instances, tally, busy, paused_until, killed) = Default::default();
         let app = Arc::new(Self {
             world,
             host,
-            instances,
-            tally,
-            busy,
-            paused_until,
-            killed,
+            instances: Mutex::default(),
+            tally: Mutex::default(),
+            busy: Mutex::default(),
+            paused_until: Mutex::default(),
+            killed: CancellationToken::new(),
         });
         app.spawn(app.clone().listen());
 
@@ -148,6 +148,7 @@ impl SimApp {
                     body,
                 };
                 let task = self.spawn(handler.run_exclusive(method.to_owned()));
+                // `None` if the task panicked, the app was killed, or the handler failed.
                 let reply = task.await.ok().flatten().flatten();
                 if matches!(method, "append" | "count") {
                     self.maybe_break_connection()?;
@@ -188,8 +189,9 @@ impl SimApp {
     /// Handles an order for a consumer group. Returns `None` if the handler fails.
     async fn handle_order(self: Arc<Self>, group: String, event: Value) -> Option<Value> {
         let (world, data) = (&self.world, &event["data"]);
-        let Some((publisher, number)) = data["publisher"].as_u64().zip(data["number"].as_u64())
+        let (Some(publisher), Some(number)) = (data["publisher"].as_u64(), data["number"].as_u64())
         else {
+            // An event without a number is a probe, which only shows that the group gets events.
             world.events.lock().started_groups.insert(group);
             return Some(json!({}));
         };
@@ -197,7 +199,9 @@ impl SimApp {
         let order = NumberedOrder { publisher, number };
         tracing::debug!("app {} begins {order:?} for {group}", self.host);
         let verdict = world.events.lock().check_delivery(&group, order);
-        verdict.unwrap_or_else(|violation| world.fail(violation));
+        if let Err(violation) = verdict {
+            world.fail(violation);
+        }
 
         self.simulate_work().await;
         let fails_one_in = world.plan.events?.fails_one_in;

@@ -1,5 +1,6 @@
-//! Clients that call actors through all nodes. A failed call is not retried, because it may or may
-//! not have had an effect.
+//! The simulation's clients. They call actors through all nodes, and report each value that they
+//! get to the `history`, which checks it. A failed call is not retried, because it may or may not
+//! have had an effect.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -41,13 +42,12 @@ pub struct Clients {
 
 impl Clients {
     pub fn new(world: Arc<World>) -> Arc<Self> {
-        let (calls, succeeded, failures, is_stopping) = Default::default();
         Arc::new(Self {
             world,
-            calls,
-            succeeded,
-            failures,
-            is_stopping,
+            calls: AtomicU64::new(0),
+            succeeded: AtomicU64::new(0),
+            failures: Mutex::default(),
+            is_stopping: AtomicBool::new(false),
         })
     }
 
@@ -71,7 +71,7 @@ impl Clients {
             };
 
             let (host, actor) = world.with_rng(|rng| (rng.pick(&hosts), rng.pick(&plan.actors)));
-            if let Some((host, actor)) = host.zip(actor) {
+            if let (Some(host), Some(actor)) = (host, actor) {
                 self.record_result(self.perform(*host, actor, operation, limit).await);
             }
             sleep(world.with_rng(|rng| rng.millis(1, 2 * plan.pause_millis))).await;
@@ -96,7 +96,9 @@ impl Clients {
 
     fn record_result(&self, result: Result<(), String>) {
         match result {
-            Ok(()) => drop(self.succeeded.fetch_add(1, Ordering::Relaxed)),
+            Ok(()) => {
+                self.succeeded.fetch_add(1, Ordering::Relaxed);
+            }
             Err(reason) => self.failures.lock().push(reason),
         }
     }
@@ -149,9 +151,11 @@ impl Clients {
                 }
 
                 // During a turn, a read at the node of the actor's app counts as one of that turn.
-                let value = stored_value(&response)
-                    .filter(|_| !commits_at_turn_end || operation != Operation::Read);
-                if let Some(value) = value {
+                // So it may see a value that is not committed yet, which proves nothing.
+                let may_be_uncommitted = commits_at_turn_end && operation == Operation::Read;
+                if let Some(value) = stored_value(&response)
+                    && !may_be_uncommitted
+                {
                     self.world
                         .check(|history| history.observe(actor, min_depth, value));
                 }

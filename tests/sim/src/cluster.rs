@@ -1,4 +1,5 @@
-//! The machines of a run, the processes on them, and the passing of time.
+//! The machines of a simulation run (a `Host` is the number of one), the processes on them, and the
+//! passing of time.
 //!
 //! Time passes in steps of a millisecond. In each step the network delivers what is due, and every
 //! process runs until all its tasks wait.
@@ -49,7 +50,7 @@ pub struct Machine {
     pub app: Option<Arc<SimApp>>,
     /// Whether the node is suspended, as by SIGSTOP.
     pub is_paused: bool,
-    /// Whether the node is allowed to exit with an error.
+    /// Whether the node may exit by itself without failing the run.
     pub may_exit_with_error: bool,
     /// Whether the node's log has lost its tail. The node may then restart by itself, also after
     /// the faults, to replace its data.
@@ -92,7 +93,9 @@ impl SimCluster {
         disk::STORE_CHANCES.get_or_init(|| world.plan.store);
 
         let drift = || {
-            world.with_rng(|rng| rng.below(41) as i64 - 20) * i64::from(world.plan.has_bad_clocks)
+            // Up to 20 thousandths in either direction.
+            let drift = world.with_rng(|rng| rng.below(41) as i64 - 20);
+            if world.plan.has_bad_clocks { drift } else { 0 }
         };
         let machine = |_| Machine {
             clock: ClockError {
@@ -156,7 +159,8 @@ impl SimCluster {
     fn node_argv(&self, host: Host) -> Vec<OsString> {
         let plan = &self.world.plan;
         let ip = network::ip(host);
-        let role = if host > plan.nodes || host == plan.nodes && plan.joins_as_gateway {
+        let is_spare = host == plan.nodes;
+        let role = if host > plan.nodes || (is_spare && plan.joins_as_gateway) {
             "gateway"
         } else {
             "storage"
@@ -249,12 +253,12 @@ impl SimCluster {
                         disk.begin_sync();
                     }
                 }
-                ProcessEnd::Kill | ProcessEnd::PowerCut
-                    if self.world.with_rng(|rng| rng.one_in(2)) =>
-                {
-                    disk.commit();
+                ProcessEnd::Kill | ProcessEnd::PowerCut => {
+                    // The sync that was running may or may not have completed.
+                    if self.world.with_rng(|rng| rng.one_in(2)) {
+                        disk.commit();
+                    }
                 }
-                ProcessEnd::Kill | ProcessEnd::PowerCut => {}
             }
 
             disk.release();
@@ -378,7 +382,8 @@ impl SimCluster {
         method: &str,
         path: &str,
     ) -> impl Future<Output = Option<Response>> + use<> {
-        // A gateway has no token. Its number is above those of the storage nodes.
+        // A gateway has no token file. Its machine number is above those of the storage nodes, so
+        // the search goes downwards until it finds one.
         let read_token =
             |host| std::fs::read_to_string(Self::data_dir(host).join("operator-token")).ok();
         let token = (0..=host).rev().find_map(read_token).unwrap_or_default();

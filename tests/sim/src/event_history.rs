@@ -1,4 +1,4 @@
-//! Checks what publishers have sent against what subscribers have received.
+//! Checks what the simulation's publishers have sent against what subscribers have received.
 //!
 //! **Orders.** A publisher numbers them from 0 and assigns them to its keys round robin. It retries
 //! a request until it gets 204, so an order may arrive twice. But a handler may begin only when the

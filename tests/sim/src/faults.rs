@@ -1,4 +1,5 @@
-//! The faults that the simulation injects, and how each is healed.
+//! The faults that the simulation injects, and how each is healed. A `Host` is the number of a
+//! simulated machine.
 
 use std::time::Duration;
 
@@ -70,7 +71,11 @@ impl Fault {
     pub fn begin(&self, cluster: &mut SimCluster) {
         tracing::info!("begins: {self:?}");
         match self {
-            Self::Crash(hosts, ending) => hosts.iter().for_each(|host| cluster.end(*host, *ending)),
+            Self::Crash(hosts, ending) => {
+                for host in hosts {
+                    cluster.end(*host, *ending);
+                }
+            }
             Self::Terminate(host) => cluster.terminate(*host),
             Self::Pause(host) => cluster.machines[*host].is_paused = true,
             Self::KillApp(host) => cluster.kill_app(*host),
@@ -90,7 +95,11 @@ impl Fault {
     pub fn end(&self, cluster: &mut SimCluster) {
         tracing::info!("ends: {self:?}");
         match self {
-            Self::Crash(hosts, _) => hosts.iter().for_each(|host| restart(cluster, *host)),
+            Self::Crash(hosts, _) => {
+                for host in hosts {
+                    restart(cluster, *host);
+                }
+            }
             Self::Terminate(host) => restart(cluster, *host),
             Self::Pause(host) => cluster.machines[*host].is_paused = false,
             Self::KillApp(host) => cluster.start_app(*host),

@@ -1,5 +1,5 @@
 //! A scenario with many gateways, which must stay members and serve calls whatever happens to their
-//! home nodes.
+//! home nodes, the storage nodes through which they take part in the cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,6 +20,7 @@ const SESSION_IDLE_TIME: Duration = Duration::from_secs(21);
 /// one gateway, and finally all storage nodes.
 pub fn gateways(cluster: &mut SimCluster, storage: &[Host]) -> Verdict {
     let world = cluster.world.clone();
+    // The machine after the storage nodes is the spare one.
     let gateways: Vec<Host> = (storage.len() + 1..cluster.machines.len()).collect();
     for batch in gateways.chunks(START_BATCH_SIZE) {
         for host in batch {

@@ -1,4 +1,6 @@
-//! Long turns that are handed from one owner to the next, with a crash after each step.
+//! A scenario of the simulation. When a node stops, its partitions are handed to new owners while
+//! turns that take seconds are still running. A crash at any step of this hand-over must neither
+//! lose a write nor run a call twice.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -44,8 +46,9 @@ pub fn handover_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
         cluster.terminate(stopping);
         cluster.run_for(HANDOVER_DELAY)?;
 
-        let round_trips = if round % 2 == 0 { 10 } else { 4 };
-        if round % 2 == 1 {
+        let aims_at_turn_end = round % 2 == 1;
+        let round_trips = if aims_at_turn_end { 4 } else { 10 };
+        if aims_at_turn_end {
             cluster.run_for(Duration::from_millis(50) + 20 * world.plan.delay)?;
             let ended = || world.long_turns.load(Ordering::Relaxed);
             let before = ended();

@@ -142,15 +142,13 @@ impl History {
         schedule.fired.insert(occurrence);
 
         let due = schedule.first_due + schedule.period * (occurrence as u32 - 1);
-        match due
-            .checked_sub(now + self.clock_error)
-            .filter(|early| !early.is_zero())
-        {
-            Some(early) => Err(format!(
+        let early = due.saturating_sub(now + self.clock_error);
+        if !early.is_zero() {
+            return Err(format!(
                 "occurrence {occurrence} of the reminder {name} is {early:?} early"
-            )),
-            None => Ok(()),
+            ));
         }
+        Ok(())
     }
 
     /// Describes an acknowledged reminder that has not fired as often as it should, if there is

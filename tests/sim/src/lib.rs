@@ -15,6 +15,9 @@
 //! - `workflows` runs workflow clients, from `seeds::WORKFLOWS` on.
 //! - `handovers` crashes nodes at each step of a planned move, from `seeds::LONG_TURNS` on.
 //! - `machine` simulates clocks, random numbers, the network, disks and processes.
+//! - `gateways` is the scenario with many gateways.
+//! - `world` has the state that all parts share, `request` sends their requests, and `random` draws
+//!   their numbers.
 //!
 //! The checks observe only what users can, so a change inside the product needs no change here.
 //!

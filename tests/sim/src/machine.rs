@@ -49,7 +49,8 @@ pub fn install(seed: u64) {
     callboard_base::simulated::install(&CurrentMachine);
     callboard_storage::simulated::install(&disk::CurrentDisk);
 
-    // The product counts from its first reading, which all nodes share.
+    // The product's clocks count from their first reading, which all simulated nodes share. Reading
+    // them here fixes that origin at the start of the run.
     callboard_base::clock::monotonic();
     callboard_base::clock::steady();
 }

@@ -1,5 +1,8 @@
 //! The parameters that a seed determines before the run begins: the scenario, the cluster, its
 //! settings and the load.
+//!
+//! The range in which a seed lies selects the features under test (see the constants from
+//! `GATEWAYS` to `WORKFLOWS`). Its remainders and random draws select the rest.
 
 use std::time::Duration;
 
@@ -44,7 +47,7 @@ pub const GATEWAYS: u64 = 500_000_000;
 pub const CLOSED_PORTS: u64 = 1_000_000_000;
 /// In the seeds from here on, some actors always have a long turn that calls other actors.
 pub const LONG_TURNS: u64 = 1_500_000_000;
-/// Seeds from here on also have publishers and subscribers. This one stands for
+/// Seeds from here on also have publishers and subscribers. Exactly this seed stands for
 /// `Scenario::EventCrashes`.
 pub const EVENTS: u64 = 2_000_000_000;
 /// In the seeds from here on, partitions split. Every third one has events.
@@ -85,12 +88,14 @@ impl EventLoad {
 }
 
 /// One-way latencies in milliseconds: within a building, within a region, and between continents.
-/// The length is coprime with the number of scenarios.
+/// The length is coprime with the number of scenarios, so that consecutive seeds combine each
+/// scenario with each latency.
 const DELAYS: [u64; 11] = [0, 0, 0, 10, 0, 0, 0, 75, 0, 0, 30];
 
-/// The probabilities of a miss and of a background flush: see [`StoreChances`]. A store that always
-/// misses is one whose rows are all behind many tombstones. The length is coprime with the numbers
-/// of scenarios and delays.
+/// The probabilities of a miss (a fast read gives up) and of a background flush: see
+/// [`StoreChances`]. A store that always misses is one whose rows are all behind many tombstones.
+/// The length is coprime with the numbers of scenarios and delays, so that consecutive seeds reach
+/// every combination.
 const STORE_CHANCES: [(f64, f64); 13] = [
     (0.02, 0.01),
     (0.0, 0.0),
@@ -172,9 +177,9 @@ pub struct Plan {
     pub keeps_alive: bool,
     /// Whether clocks drift, and faults set them.
     pub has_bad_clocks: bool,
-    /// The pub/sub load, or `None` if the run does not use pub/sub.
+    /// The load of the publishers, or `None` if the run does not use pub/sub.
     pub events: Option<EventLoad>,
-    /// The `retention` of delivered events, short enough to end within the run. `None`: the
+    /// The `retention` of delivered events, short enough to expire within the run. `None`: the
     /// default.
     pub retention: Option<Duration>,
     /// Whether each app has a worker, and clients start workflows.
@@ -303,7 +308,8 @@ fn scenario_for(seed: u64) -> Scenario {
             _ => Scenario::Storm,
         },
         EVENTS => Scenario::EventCrashes,
-        // A recovery may lose the last steps of a workflow.
+        // `LostMajority` is replaced here, because its recovery may lose the last steps of a
+        // workflow, which the checks would report.
         WORKFLOWS.. if seed % 10 == 1 || default_scenario == Scenario::LostMajority => {
             Scenario::WorkflowCrashes
         }
@@ -316,6 +322,7 @@ fn scenario_for(seed: u64) -> Scenario {
 /// Picks the number of nodes and the number of replicas.
 fn pick_cluster_size(scenario: Scenario, rng: &mut Random) -> (usize, u32) {
     match scenario {
+        // Three nodes with three replicas are listed four times, to be picked most often.
         Scenario::Storm => *rng
             .pick(&[
                 (1, 3),

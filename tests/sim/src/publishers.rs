@@ -1,5 +1,8 @@
-//! Publishers at all nodes, and the wait for their events at the end of a run.
-//! [`crate::event_history`] has the rules.
+//! The pub/sub load of a run: publishers at all nodes, and the final wait for their events.
+//!
+//! *Orders* are numbered events that each consumer group must handle in sequence per key.
+//! *Increments* (the topic `ones`) each add 1 to a count in the tally actor, which shows whether
+//! they are applied exactly once. [`crate::event_history`] has the rules.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -81,9 +84,9 @@ impl RunningPublishers {
                 last_missing = missing();
                 last_progress_at = now();
             } else if now() - last_progress_at >= STALL_TIMEOUT {
+                let (orders, increments) = last_missing;
                 return Err(format!(
-                    "{} deliveries of orders and {} ones do not come",
-                    last_missing.0, last_missing.1
+                    "{orders} deliveries of orders and {increments} ones do not come"
                 ));
             }
         }
@@ -150,7 +153,9 @@ fn expect_counts(cluster: &mut SimCluster) -> Verdict {
             loop {
                 let response = request::send(host, &request_line, None, Value::Null).await;
                 let count = response.as_ref().and_then(stored_value);
-                if count.map_or(Ok(false), |count| request.is_final_count(count))? {
+                if let Some(count) = count
+                    && request.is_final_count(count)?
+                {
                     break;
                 }
                 if now() >= deadline {
@@ -173,6 +178,7 @@ struct SimPublisher {
 }
 
 impl SimPublisher {
+    /// Publishes this publisher's share of the orders, and retries each request until it succeeds.
     async fn publish_orders(self, publisher: u64) {
         let mut first = 0;
         while let Some(size) = self.next_size(
@@ -247,6 +253,7 @@ impl SimPublisher {
         };
 
         let (request_line, body) = publish_request(topic, events);
+        // A publisher "crashes" by dropping its request after a few milliseconds.
         let may_crash = world.is_rough() || world.plan.scenario == Scenario::EventCrashes;
         let crashes = may_crash && world.with_rng(|rng| rng.one_in(10));
         let time_limit = if crashes {
@@ -272,7 +279,9 @@ impl SimPublisher {
 /// the subscriber checks.
 fn with_metadata(key: Option<String>, mut data: Value) -> (BTreeMap<&'static str, String>, Value) {
     let mut metadata = BTreeMap::new();
-    metadata.extend(key.map(|key| ("partitionKey", key)));
+    if let Some(key) = key {
+        metadata.insert("partitionKey", key);
+    }
     if let Some(delay) = data["delayMillis"].as_u64() {
         let due = now() + Duration::from_millis(delay);
         metadata.insert(DUE_AT_METADATA_KEY, rfc3339(wall_at(due)));

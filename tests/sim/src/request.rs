@@ -1,4 +1,5 @@
-//! Requests to the node of a machine, from a program of that machine.
+//! HTTP and gRPC requests over the simulated loopback. Apps, clients and operators use them to call
+//! the node on their own machine.
 
 use std::future::{Ready, ready};
 use std::io;
@@ -30,7 +31,8 @@ impl Response {
     }
 }
 
-/// Sends a request to the node of `host` on a new connection. `request_line` is a method and a path.
+/// Sends a request to the node of `host` on a new connection. `request_line` is a method and a
+/// path.
 ///
 /// Returns `None` if the connection was refused or lost. Dropping the future closes it.
 pub async fn send(
@@ -67,8 +69,9 @@ pub async fn send(
         })
     };
 
-    // The connection ends when `sender` is dropped.
-    tokio::join!(response, connection).0
+    // The connection must be polled for the request to proceed. It ends when `sender` is dropped.
+    let (response, _) = tokio::join!(response, connection);
+    response
 }
 
 /// Returns a gRPC client for workflows, with a connection of its own.

@@ -4,6 +4,8 @@
 //! every actor with all acknowledged writes, every reminder must have fired, and the status must
 //! report again that a node may fail. All published events must have arrived, and all workflows
 //! must have ended.
+//!
+//! The scenarios with faulty disks are in `disks`, and those with blocked ports in `firewalls`.
 
 mod disks;
 mod firewalls;
@@ -68,6 +70,7 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
         .has_splits
         .then(|| cluster.spawn(splits::split_at_any_time(cluster)));
     run_scenario(cluster, hosts)?;
+    // Wait for the operator, if there is one.
     cluster.block_on(futures_util::future::join_all(operator))?;
     tracing::info!("the faults are over");
 
@@ -84,8 +87,12 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
         expect_no_failed_call(cluster)?;
     }
     expect_all_reminders(cluster)?;
-    publishers.map_or(Ok(()), |publishers| publishers.expect_all(cluster))?;
-    workflows.map_or(Ok(()), |workflows| workflows.expect_all(cluster))?;
+    if let Some(publishers) = publishers {
+        publishers.expect_all(cluster)?;
+    }
+    if let Some(workflows) = workflows {
+        workflows.expect_all(cluster)?;
+    }
 
     let has_lost_nodes = matches!(
         world.plan.scenario,
@@ -133,10 +140,14 @@ fn run_scenario(cluster: &mut SimCluster, hosts: Vec<Host>) -> Verdict {
 fn expect_all_reminders(cluster: &mut SimCluster) -> Verdict {
     let missing =
         |cluster: &SimCluster| cluster.world.history(|history| history.missing_reminder());
+    // Search the history only every 100 ms, not after each step of the simulation.
     cluster.run_until(seconds(20), |cluster| {
         now().subsec_millis().is_multiple_of(100) && missing(cluster).is_none()
     })?;
-    missing(cluster).map_or(Ok(()), Err)
+    match missing(cluster) {
+        Some(violation) => Err(violation),
+        None => Ok(()),
+    }
 }
 
 /// Forms the cluster. Either the first node bootstraps it alone, or all bootstrap it together.
@@ -155,7 +166,9 @@ fn form_cluster(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
         };
     }
 
-    hosts.iter().for_each(|host| restart(cluster, *host));
+    for host in hosts {
+        restart(cluster, *host);
+    }
     settle(cluster)?;
     cluster.expect_service(
         &singleton_groups(hosts),
@@ -185,7 +198,10 @@ pub fn settle(cluster: &mut SimCluster) -> Verdict {
             let has_spare = status["nodes"]["storage"].as_u64() >= Some(3) && replicas >= 3;
             let up = status["nodes"]["up"].as_u64();
             let leaving = status["nodes"]["leaving"].as_u64();
-            let alive = up.zip(leaving).map(|(up, leaving)| up + leaving);
+            let alive = match (up, leaving) {
+                (Some(up), Some(leaving)) => Some(up + leaving),
+                _ => None,
+            };
 
             status["nodes"]["down"] == 0
                 && alive == Some(running.len() as u64)
@@ -205,6 +221,7 @@ fn planned_moves(cluster: &mut SimCluster) -> Verdict {
         let running = cluster.running();
         let mut host = *world.with_rng(|rng| rng.pick(&running)).expect("a node");
         if running.len() == world.plan.nodes && world.with_rng(|rng| rng.one_in(2)) {
+            // The spare machine, whose number follows those of the initial nodes, joins.
             host = world.plan.nodes;
         } else {
             let has_fourth_storage_node =
@@ -252,11 +269,12 @@ fn expect_no_failed_call(cluster: &SimCluster) -> Verdict {
             .first()
             .cloned()
     });
-    failed.map_or(Ok(()), |reason| {
-        Err(format!(
+    if let Some(reason) = failed {
+        return Err(format!(
             "a call has failed, although there were only planned moves: {reason}"
-        ))
-    })
+        ));
+    }
+    Ok(())
 }
 
 /// After planned moves, each node, each app and all nodes crash in turn, until the whole load of
@@ -287,6 +305,7 @@ fn event_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let end = now() + seconds(400);
     for (count, crash) in crashes.iter().cycle().enumerate() {
         if is_published() {
+            // The run proves too little unless every kind of crash has happened under load.
             return if count >= crashes.len() {
                 Ok(())
             } else {
@@ -332,9 +351,10 @@ fn storm(cluster: &mut SimCluster, mut hosts: Vec<Host>) -> Verdict {
         if now() >= next_fault_at && now() < end {
             next_fault_at = now() + world.with_rng(|rng| rng.millis(1, 2 * mean_interval));
             if hosts.len() == world.plan.nodes && world.with_rng(|rng| rng.one_in(12)) {
-                restart(cluster, hosts.len());
-                world.client_hosts.lock().insert(hosts.len());
-                hosts.push(hosts.len());
+                let new_host = hosts.len();
+                restart(cluster, new_host);
+                world.client_hosts.lock().insert(new_host);
+                hosts.push(new_host);
             } else {
                 let fault =
                     world.with_rng(|rng| Fault::random(rng, &hosts, world.plan.has_bad_clocks));
@@ -353,8 +373,8 @@ fn storm(cluster: &mut SimCluster, mut hosts: Vec<Host>) -> Verdict {
     cluster.run_for(seconds(1))
 }
 
-/// Whenever the status says that one node may fail, any node is killed, and the others must serve
-/// every actor.
+/// Whenever the status says that one node may fail, a random node is killed, and the others must
+/// serve every actor.
 ///
 /// The status is queried while a fault lasts, and right after its end, when replicas are still
 /// catching up.

@@ -1,4 +1,7 @@
-//! Runs seeds, each in a process of its own: the product and its libraries have process-wide state.
+//! Runs the simulation for seeds. A seed determines a whole run, so a failure can be replayed.
+//!
+//! Each seed gets a child process of its own, because the product and its libraries have
+//! process-wide state.
 
 use std::fmt::Write;
 use std::fs::File;
@@ -20,17 +23,19 @@ use crate::{Verdict, scenarios};
 
 /// The environment variable that passes the seed to a child process.
 const CHILD_SEED_VAR: &str = "CALLBOARD_SIM_CHILD";
-/// The file to which the child process writes its result.
+/// The file to which the child process writes its result: `ok ` and a summary, or the violation.
 const RESULT_FILE: &str = "result";
+/// `run_all` starts no further seed after this many have failed.
 const MAX_FAILURES: usize = 3;
 /// The real time after which a run counts as hung.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs `seed` in a new process of this test program, whose test `test` must call [`run_if_child`].
-/// Returns a summary line, which includes a hash of all network traffic, and the log. `log_filter` has
-/// the syntax of `CALLBOARD_LOG`.
+/// Returns a summary line, which includes a hash of all network traffic, and the log. `log_filter`
+/// has the syntax of `CALLBOARD_LOG`.
 pub fn run(test: &str, seed: u64, log_filter: &str) -> (Verdict<String>, String) {
-    // A sync of a small file would take most of the time on a real disk.
+    // Prefer a directory in memory: on a real disk, the fsyncs of small files would take most of
+    // the time.
     let directory = tempfile::tempdir_in("/dev/shm")
         .or_else(|_| tempfile::tempdir())
         .expect("make a folder");
@@ -84,18 +89,22 @@ pub fn run_all(test: &str, seeds: impl Iterator<Item = u64> + Send) -> (usize, V
     let seeds = Mutex::new(seeds);
     let results = Mutex::new(Vec::<Option<String>>::new());
     let next_seed = || {
-        seeds
-            .lock()
-            .next()
-            .filter(|_| results.lock().iter().flatten().count() < MAX_FAILURES)
+        let mut seeds = seeds.lock();
+        let seed = seeds.next()?;
+        let failure_count = results.lock().iter().flatten().count();
+        (failure_count < MAX_FAILURES).then_some(seed)
     };
 
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
                 while let Some(seed) = next_seed() {
-                    let failure = run(test, seed, "off").0.err();
-                    failure.iter().for_each(|failure| println!("{failure}"));
+                    let log_filter = "off";
+                    let (verdict, _log) = run(test, seed, log_filter);
+                    let failure = verdict.err();
+                    if let Some(failure) = &failure {
+                        println!("{failure}");
+                    }
                     results.lock().push(failure);
                 }
             });
@@ -126,11 +135,13 @@ pub fn run_if_child() {
         .init();
 
     machine::install(seed);
-    // A new thread draws the keys of its hash maps from the seed.
+    // Run on a new thread, which draws the keys of its hash maps from the seed. Their order of
+    // iteration is then the same in each replay.
     let thread = std::thread::Builder::new()
         .stack_size(64 << 20)
         .spawn(move || simulate(seed));
     drop(thread.expect("start a thread").join());
+    // `simulate` exits the process itself, so this is reached only if it has failed to.
     std::process::exit(1);
 }
 
@@ -184,6 +195,7 @@ fn exit_with_result(result: &str) -> ! {
     std::process::exit(0)
 }
 
+/// Writes the simulated time and the node that is running, if any.
 fn write_log_prefix(line: &mut Writer<'_>) -> std::fmt::Result {
     let mut machine = String::new();
     if machine::current() != OUTSIDE {

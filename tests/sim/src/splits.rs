@@ -1,4 +1,5 @@
-//! Partitions that split during a run: beside any scenario, or with a crash after each step.
+//! Splits of partitions in a simulated run: in parallel with any scenario, or as scenarios of their
+//! own, in which nodes crash or pause in the middle of a split.
 
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ pub fn split_at_any_time(cluster: &SimCluster) -> impl Future<Output = ()> + use
     }
 }
 
-/// Returns the number of groups that a node has on disk. A split adds one.
+/// Returns the number of Raft groups that a node has on disk. A split adds one.
 fn stored_group_count(host: Host) -> usize {
     let state = disk::with(host, |disk| disk.stores.open().state);
     state
@@ -36,8 +37,9 @@ fn stored_group_count(host: Host) -> usize {
 
 /// Splits one partition into 16 while one node or all of them fail.
 ///
-/// A fault strikes before any node has created the next child, after the first has, or after all
-/// have. A short random delay after each of these moments reaches the steps between them.
+/// A fault strikes before any node has created the next child (the new partition of a split), after
+/// the first has, or after all have. A short random delay after each of these moments reaches the
+/// steps between them.
 pub fn split_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let world = cluster.world.clone();
     request_partitions(cluster, hosts[0], 16)?;
@@ -89,8 +91,8 @@ pub fn split_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     })
 }
 
-/// Pauses a node right after requesting splits. The others continue until they detect that, and the
-/// node later catches up.
+/// Pauses a node right after requesting splits. The others continue until they detect the pause,
+/// and the node later catches up.
 pub fn sleep_through_splits(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let sleeper = *cluster
         .world

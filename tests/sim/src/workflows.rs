@@ -1,5 +1,6 @@
-//! Workflows beside a scenario. Each app has a worker on a gRPC stream. [`WorkflowLoad`] has the
-//! workflows and the rules.
+//! Runs workflows in parallel with a scenario, to check that they survive its faults. Each app has
+//! a worker, which executes workflow code for its node over a gRPC stream. [`WorkflowLoad`] defines
+//! the workflows and checks their outcomes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,6 +53,7 @@ impl WorkflowClients {
             ));
         }
 
+        // A node whose log has lost its tail may still restart by itself, so ask a different one.
         let stays_up = |host: &Host| !cluster.machines[*host].may_reset;
         let host = cluster
             .running()
@@ -72,8 +74,10 @@ impl WorkflowClients {
     }
 }
 
-/// Workers and nodes crash. The seed chooses the last crash, because a new owner and a new worker
-/// wake instances that were forgotten.
+/// Workers and nodes crash in five ways.
+///
+/// A new owner or a new worker wakes instances that were forgotten, so a later crash can hide a bug
+/// that an earlier one has triggered. Therefore the seed chooses which crash comes last.
 pub fn workflow_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let world = cluster.world.clone();
     let running_hosts = cluster.running();
@@ -95,12 +99,22 @@ pub fn workflow_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
         .collect();
     for crash in crashes {
         cluster.run_for(Duration::from_secs(2))?;
-        hanging_disks.iter().for_each(|fault| fault.begin(cluster));
+        for fault in &hanging_disks {
+            fault.begin(cluster);
+        }
         cluster.run_for(world.with_rng(|rng| rng.millis(100, 500)))?;
-        crash.iter().for_each(|fault| fault.begin(cluster));
-        hanging_disks.iter().for_each(|fault| fault.end(cluster));
+
+        for fault in &crash {
+            fault.begin(cluster);
+        }
+        for fault in &hanging_disks {
+            fault.end(cluster);
+        }
         cluster.run_for(world.with_rng(faults::random_duration))?;
-        crash.iter().for_each(|fault| fault.end(cluster));
+
+        for fault in &crash {
+            fault.end(cluster);
+        }
         cluster.expect_service(
             &singleton_groups(hosts),
             Duration::from_secs(10),

@@ -1,4 +1,5 @@
-//! The state that the apps, the clients and the scenario of a run share.
+//! The state that the apps, the clients and the scenario of a simulated run share. They record what
+//! they see in its histories, which detect violations of the cluster's guarantees.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +23,7 @@ pub struct World {
     pub client_hosts: Mutex<BTreeSet<Host>>,
     /// The times at which the node of each machine was started.
     pub starts: Mutex<BTreeMap<Host, Vec<Duration>>>,
-    /// Whether apps are sometimes very slow, and clients give up early.
+    /// Whether apps are sometimes very slow, and clients give up early. The storm scenario sets it.
     pub is_rough: AtomicBool,
     /// The number of long turns whose handlers have finished.
     pub long_turns: AtomicU64,
@@ -72,16 +73,17 @@ impl World {
         }
     }
 
+    /// Records a violation, unless an earlier one is recorded.
     pub fn fail(&self, violation: String) {
         self.violation.lock().get_or_insert(violation);
     }
 
     /// Fails if a violation has been recorded.
     pub fn verdict(&self) -> Verdict {
-        self.violation
-            .lock()
-            .clone()
-            .or_else(|| self.workflows.as_ref()?.violation())
-            .map_or(Ok(()), Err)
+        let recorded = self.violation.lock().clone();
+        match recorded.or_else(|| self.workflows.as_ref()?.violation()) {
+            Some(violation) => Err(violation),
+            None => Ok(()),
+        }
     }
 }

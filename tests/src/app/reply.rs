@@ -93,9 +93,11 @@ impl Reply {
             ReplyBody::Chunks(receiver) => StreamBody::new(frames(receiver)).boxed(),
             ReplyBody::HangUp => return Err("this answer is withheld".into()),
         };
-        let body = match self.trailers {
-            none if none.is_empty() => body,
-            trailers => body.with_trailers(async { Some(Ok(trailers)) }).boxed(),
+        let trailers = self.trailers;
+        let body = if trailers.is_empty() {
+            body
+        } else {
+            body.with_trailers(async { Some(Ok(trailers)) }).boxed()
         };
 
         Ok(response.body(body)?)

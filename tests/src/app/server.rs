@@ -48,6 +48,7 @@ pub(super) enum ServingMode {
     Script(Script),
 }
 
+/// What an `App` shares with the tasks that serve its connections.
 pub(super) struct TestAppState {
     pub(super) mode: ServingMode,
     pub(super) config: Mutex<Value>,
@@ -56,6 +57,7 @@ pub(super) struct TestAppState {
     pub(super) routes: Mutex<Vec<(String, Arc<Route>)>>,
     pub(super) open_connections: AtomicUsize,
     pub(super) accepted_connections: AtomicUsize,
+    /// Tells the accept task to close the port.
     pub(super) closing: Notify,
     pub(super) is_port_closed: AtomicBool,
 }
@@ -70,7 +72,8 @@ impl TestAppState {
 
     /// Records that the response to the call at `index` is ready.
     fn record_response(&self, index: usize, started_at: Instant) {
-        // A test may have cleared the list meanwhile.
+        // A test may have cleared the list meanwhile, so the start time confirms that `index` is
+        // still this call.
         let mut calls = self.calls.lock();
         if let Some(call) = calls
             .get_mut(index)
@@ -132,15 +135,16 @@ async fn accept(listener: TcpListener, inner: Arc<TestAppState>) {
         connections.spawn(async move {
             // If this fails, the test is only slower.
             let _ = stream.set_nodelay(true);
+            let inner = &guard.0;
             // Errors of a connection are ignored: the test causes or notices them.
-            match &guard.0.mode {
-                ServingMode::Http => serve(&guard.0, stream).await,
+            match &inner.mode {
+                ServingMode::Http => serve(inner, stream).await,
                 ServingMode::Tls(acceptor) => {
                     if let Ok(stream) = acceptor.accept(stream).await {
-                        serve(&guard.0, stream).await;
+                        serve(inner, stream).await;
                     }
                 }
-                ServingMode::Raw(response) => drop(serve_raw(&guard.0, stream, response).await),
+                ServingMode::Raw(response) => drop(serve_raw(inner, stream, response).await),
                 ServingMode::Script(script) => script(stream).await,
             }
         });

@@ -1,7 +1,7 @@
 //! An app that saves data when it receives SIGTERM. It closes its port first, as most servers
 //! do, and then sends requests to its node:
 //! `saver <report> <actor type> [<method> <path> <body>]...`. It writes the status of each response
-//! as one line of the report.
+//! as one line of the report. Tests use it to check that a stopping node still serves its app.
 
 use std::env;
 use std::error::Error;

@@ -145,7 +145,8 @@ async fn write(
         );
         let path = format!("/v1.0/actors/{actor_type}/{actor}/method/relay");
 
-        // Any other response acknowledges nothing: the write may be stored or not.
+        // Only a 204 from the app's node acknowledges the write. After any other outcome it may be
+        // stored or not.
         if let Ok(response) = session
             .send(request(address, "POST", &path).json(&relay_request))
             .await
@@ -178,12 +179,11 @@ pub async fn until_written(
             .node(entry_node)
             .get_state(actor_type, actor, "a")
             .await;
-        (response.status == 200
-            && response
-                .json()
-                .as_u64()
-                .is_some_and(|newest| newest > before))
-        .then_some(())
+        if response.status != 200 {
+            return None;
+        }
+        let newest = response.json().as_u64()?;
+        (newest > before).then_some(())
     })
     .await;
 }

@@ -117,14 +117,15 @@ impl Setup {
         self
     }
 
-    /// Gives the node another app id.
+    /// Gives the node a different app id.
     pub fn with_app_id(mut self, app_id: &str) -> Self {
         app_id.clone_into(&mut self.app_id);
         self
     }
 
     /// Makes the node the sidecar of `app`. The app's handlers end with their connection, so the
-    /// node need not wait long for orphans.
+    /// node need not wait long for orphans, the handlers that may still run after their call was
+    /// cut off.
     pub fn app(self, app: &App) -> Self {
         self.app_at(app.address)
             .env("CALLBOARD_ORPHAN_TIMEOUT", "200ms")

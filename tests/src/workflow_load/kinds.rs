@@ -1,5 +1,5 @@
-//! The workflows of the load. Each instance gets a unique number as its input, so no instance can
-//! use the result of another.
+//! The workflows that `WorkflowLoad` runs during faults, and their expected outputs. Each instance
+//! gets a unique number as its input, so no instance can use the result of another.
 
 use std::time::Duration;
 
@@ -97,7 +97,9 @@ impl WorkflowKind {
             }
             Self::Continued => collect_one(flow, input.as_array().cloned().unwrap_or_default()),
             Self::Terminated => {
-                if flow.id().matches(':').count() < 2 {
+                // Each generation of children adds one `:` to the id.
+                let depth = flow.id().matches(':').count();
+                if depth < 2 {
                     flow.begin(Work::child(&self.name(), input.clone()));
                 }
                 increment(flow, input)?;

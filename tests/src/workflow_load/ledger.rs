@@ -243,10 +243,10 @@ impl ObservedActivity {
         );
         ensure!(stamps.len() <= 1, "it has the results {stamps:?}");
 
-        let is_lost = stamps
-            .first()
-            .zip(self.acknowledged_stamp)
-            .is_some_and(|(stored, acknowledged)| *stored > acknowledged);
+        let is_lost = match (stamps.first(), self.acknowledged_stamp) {
+            (Some(stored), Some(acknowledged)) => *stored > acknowledged,
+            (None, _) | (_, None) => false,
+        };
         ensure!(
             !is_lost,
             "an acknowledged result is lost: the history has a later one"

@@ -1,4 +1,9 @@
-//! The clients and workers of the load, and the check at its end.
+//! The clients and workers that run workflows while a test injects faults, and the check at the
+//! end.
+//!
+//! Workers put a *stamp*, a number from a rising counter, into each response, so that the `ledger`
+//! can tell which of several responses was committed. The same counter takes the place of random
+//! numbers.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -218,8 +223,8 @@ impl WorkflowLoad {
         }
     }
 
-    /// Delays some steps. Most steps are quick. Some are too slow to share a commit with their
-    /// cause.
+    /// Delays about one step in four. The quick steps can share a commit with the event that caused
+    /// them, and the delayed ones are too slow for that, so both paths are tested.
     async fn simulate_work(&self) {
         let millis = self.next_stamp() % 47;
         if millis.is_multiple_of(4) {
@@ -262,8 +267,9 @@ impl WorkHandler for WorkflowLoad {
                 .clone()
                 .unwrap_or_default()
                 .instance_id;
-            // `Continued` is exempt: after a node restarts, a response without a token would match
-            // the same task of the next execution.
+            // A few activities outlast a fail-over. Those of `Continued` never do: after a node
+            // restarts, a late response without a completion token would match the same task of the
+            // next execution.
             if self.next_stamp().is_multiple_of(53)
                 && !instance_id.starts_with(&WorkflowKind::Continued.name())
             {
@@ -291,6 +297,7 @@ impl WorkHandler for WorkflowLoad {
         })
     }
 
+    /// Does not panic as the default does, because misses are expected during faults.
     fn on_history_miss(&self, _: &WorkflowRequest) {}
 
     fn on_result_acknowledged(&self, task: &ActivityRequest) {

@@ -1,5 +1,5 @@
-//! A client of the service `TaskHubSidecarService`. A method that returns no `Result` panics on
-//! error.
+//! The tests' client of Dapr's workflow API, the gRPC service `TaskHubSidecarService`. A method
+//! that returns no `Result` panics on error.
 
 use std::net::SocketAddr;
 use std::time::SystemTime;
@@ -76,7 +76,7 @@ impl TaskHub {
         }
     }
 
-    /// Returns a client that addresses the instances of another app.
+    /// Returns a client that addresses the instances of a different app.
     pub fn for_app(&self, app: &str) -> Self {
         Self {
             router: Some(TaskRouter {
@@ -207,7 +207,11 @@ impl TaskHub {
             .get_instance(self.instance_request(id))
             .await?
             .into_inner();
-        Ok(response.workflow_state.filter(|_| response.exists))
+        Ok(if response.exists {
+            response.workflow_state
+        } else {
+            None
+        })
     }
 
     pub async fn state(&self, id: &str) -> WorkflowState {

@@ -1,4 +1,5 @@
-//! The workflows and activities of an app, by their names.
+//! The workflows and activities that a test's worker can run, by name, and the samples that many
+//! tests share.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -142,6 +142,7 @@ pub struct Replay {
     results: BTreeMap<i32, Step>,
     /// The external events that the function has not taken.
     raised: Vec<HistoryEvent>,
+    /// Whether each patch (a named change of the workflow's code) applies to this execution.
     patches: BTreeMap<String, bool>,
     pub(super) version: WorkflowVersion,
     custom_status: Value,
@@ -194,7 +195,9 @@ impl Replay {
 
         for _ in 1..attempts {
             let result = self.run(work.clone());
-            if !matches!(&result, Err(Halt::Failed(details)) if !details.is_non_retriable) {
+            let is_retriable =
+                matches!(&result, Err(Halt::Failed(details)) if !details.is_non_retriable);
+            if !is_retriable {
                 return result;
             }
 
@@ -248,9 +251,9 @@ impl Replay {
             }),
         );
         self.replay_until(|flow| {
-            flow.take_event(name)
-                .map(Some)
-                .or(flow.results.get(&timer.0).map(|_| None))
+            let payload = flow.take_event(name);
+            let has_timed_out = flow.results.contains_key(&timer.0);
+            (payload.is_some() || has_timed_out).then_some(payload)
         })
     }
 
@@ -268,9 +271,9 @@ impl Replay {
             .patches
             .entry(name.to_owned())
             .or_insert(self.unread.is_empty());
-        self.version
-            .patches
-            .extend(applies.then(|| name.to_owned()));
+        if applies {
+            self.version.patches.push(name.to_owned());
+        }
         applies
     }
 
@@ -340,10 +343,11 @@ impl Replay {
         Some(match outcome {
             Ok(output) => end(OrchestrationStatus::Completed, encode(&output)),
             Err(Halt::Failed(details)) => failed(*details),
-            Err(Halt::Waiting) => end(
-                OrchestrationStatus::Terminated,
-                self.terminated.clone()?.input,
-            ),
+            Err(Halt::Waiting) => {
+                // A waiting execution ends only if it has been terminated.
+                let termination = self.terminated.clone()?;
+                end(OrchestrationStatus::Terminated, termination.input)
+            }
             Err(Halt::ContinuedAsNew {
                 input,
                 keeps_events,
@@ -425,16 +429,16 @@ impl Replay {
     /// Replays the next event. Returns `None` at the end of the history, or after a mismatch or
     /// termination.
     fn read_next(&mut self) -> Option<()> {
-        let event = self
-            .unread
-            .pop_front()
-            .filter(|_| self.mismatch.is_none() && self.terminated.is_none())?;
+        let event = self.unread.pop_front()?;
+        if self.mismatch.is_some() || self.terminated.is_some() {
+            return None;
+        }
 
         let ends_suspension = matches!(
             event.event_type,
             Some(EventType::ExecutionResumed(_) | EventType::ExecutionTerminated(_))
         );
-        if let Some(buffer) = self.suspended_events.as_mut().filter(|_| !ends_suspension) {
+        if !ends_suspension && let Some(buffer) = &mut self.suspended_events {
             buffer.push(event);
         } else if self.apply(&event).is_none() {
             self.mismatch = Some(event);
@@ -454,7 +458,10 @@ impl Replay {
                 self.version.name = version.name.or(self.version.name.take());
             }
             EventType::ExecutionStarted(started) => {
-                self.started.replace(started).is_none().then_some(())?
+                let earlier_start = self.started.replace(started);
+                if earlier_start.is_some() {
+                    return None;
+                }
             }
             EventType::TaskScheduled(_)
             | EventType::ChildWorkflowInstanceCreated(_)
@@ -519,7 +526,7 @@ impl Replay {
             (
                 Action::CreateChildWorkflow(child),
                 EventType::ChildWorkflowInstanceCreated(record),
-            ) => (child.name == record.name).then_some(AwaitedResult::Child)?,
+            ) if child.name == record.name => AwaitedResult::Child,
             (Action::CreateTimer(_), EventType::TimerCreated(_)) => AwaitedResult::Timer,
             (Action::SendEvent(_), EventType::EventSent(_))
             | (Action::CreateDetachedWorkflow(_), EventType::DetachedWorkflowInstanceCreated(_)) => {
@@ -535,9 +542,10 @@ impl Replay {
     /// Stores the result of a pending task. Returns `None` if no such task awaits this kind of
     /// result.
     fn resolve(&mut self, id: i32, awaited: AwaitedResult, result: Step) -> Option<()> {
-        self.pending_tasks
-            .remove(&id)
-            .filter(|open| *open == awaited)?;
+        let pending = self.pending_tasks.remove(&id)?;
+        if pending != awaited {
+            return None;
+        }
         self.results.insert(id, result);
         Some(())
     }

@@ -1,5 +1,7 @@
 //! A workflow worker on a real gRPC stream. It records its work items, and reconnects whenever the
-//! stream ends.
+//! stream ends. It can imitate several published SDKs, because they use the protocol differently.
+//!
+//! A *delta* is a turn that leaves out the part of the history that the worker has cached.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -179,7 +181,7 @@ impl WorkerState {
         // sent again.
         let mut running = JoinSet::new();
         loop {
-            // The node may be down.
+            // An error only leads to the next attempt, because the node may be down.
             let _ = self.read_stream(&mut running).await;
             tokio::time::sleep(RECONNECT_DELAY).await;
         }
@@ -190,9 +192,11 @@ impl WorkerState {
         self: &Arc<Self>,
         running: &mut JoinSet<Result<(), Status>>,
     ) -> Result<(), Status> {
-        let capabilities = Vec::from_iter(
-            (self.sdk == Sdk::Go).then_some(WorkerCapability::StatefulHistory as i32),
-        );
+        let capabilities = if self.sdk == Sdk::Go {
+            vec![WorkerCapability::StatefulHistory as i32]
+        } else {
+            Vec::new()
+        };
         let mut stream = self
             .hub
             .raw()

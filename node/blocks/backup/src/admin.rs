@@ -1,5 +1,5 @@
-//! The calls of [`BackupSource`], for `callboard backup`. Requests and responses are its types as
-//! JSON.
+//! Offers the calls of [`BackupSource`] over the cluster API, so that `callboard backup` can read a
+//! running cluster. Requests and responses are its types as JSON.
 //!
 //! | status | error |
 //! |---|---|
@@ -16,7 +16,7 @@ use serde::Serialize;
 use crate::capture::ClusterSource;
 use crate::source::{BackupSource, BaseScan, ChangeRange, SourceError};
 
-/// Makes a consistent cut of the cluster.
+/// Makes a cut: a consistent set of positions in all logs of the cluster.
 ///
 /// # Errors
 ///
@@ -25,7 +25,7 @@ pub async fn cut(source: &ClusterSource, _: CutBackup) -> Result<RawJson, ApiErr
     encode_response(source.cut().await).await
 }
 
-/// Reads a page of rows for a base.
+/// Reads a page of rows for a base, the full scan with which a backup begins.
 ///
 /// # Errors
 ///

@@ -1,7 +1,9 @@
 //! The cluster as the source of a backup. Any node can serve as the source, even one without
 //! replicas: it coordinates the cut, and fetches rows and changes from a node that has them.
 //!
-//! `raft/machine/src/cut.rs` explains the steps of a cut. Nothing here writes to a log or a disk.
+//! A *cut* is a consistent set of positions in all logs. To find one, all leaders *hold* back new
+//! proposals for a moment, and report a *mark* with their term and last applied index.
+//! `raft/machine/src/cut.rs` explains the steps. Nothing here writes to a log or a disk.
 
 mod records;
 
@@ -32,7 +34,8 @@ use crate::source::{
     BackupSource, BasePage, BaseScan, ChangePage, ChangeRange, ClusterCut, SourceError,
 };
 
-/// How long nodes keep their changes after a cut. A driver that fails is replaced within this time.
+/// How long nodes keep their changes after a cut. If the node that drives the backup fails, another
+/// one takes over within this time.
 const CAPTURE_LEASE: Duration = Duration::from_secs(120);
 /// The longest hold in each attempt of a cut. A hold lasts that long only if a node fails or is
 /// slow.
@@ -41,9 +44,9 @@ const HOLD_LIMITS: [Duration; 3] = [
     Duration::from_millis(100),
     Duration::from_millis(250),
 ];
-/// How long a node has for a step in which its quorums confirm it.
+/// The timeout of a step of a cut in which a node has its leaderships confirmed by their quorums.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a node has for a page.
+/// The timeout of a request for a page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many times the nodes are polled for changes that a replica has not applied yet.
 const CATCH_UP_ROUNDS: usize = 10;
@@ -63,8 +66,14 @@ pub struct ClusterSource {
     leaders: Arc<Mutex<BTreeMap<PartitionId, NodeId>>>,
 }
 
-/// The end of each log in a cut, the time at which all holds lasted, and the highest revision.
-type TimedEnds = (BTreeMap<PartitionId, LeaderMark>, Timestamp, u64);
+/// The result of a successful attempt at a cut.
+struct TimedEnds {
+    /// The end of each log.
+    ends: BTreeMap<PartitionId, LeaderMark>,
+    /// A moment at which all leaders were holding.
+    cut_time: Timestamp,
+    highest_revision: u64,
+}
 
 #[async_trait]
 impl BackupSource for ClusterSource {
@@ -77,13 +86,21 @@ impl BackupSource for ClusterSource {
                 ));
             };
 
-            if let Some((ends, cut_time, highest)) = self.try_cut(&state, limit).await? {
+            if let Some(TimedEnds {
+                ends,
+                cut_time,
+                highest_revision,
+            }) = self.try_cut(&state, limit).await?
+            {
                 return Ok(ClusterCut {
                     cluster: cluster.to_string(),
                     cluster_name: settings.name.clone(),
                     history: self.history(&state),
                     at_micros: cut_time.as_micros(),
-                    highest: ends.values().map(|end| end.index).fold(highest, u64::max),
+                    highest: ends
+                        .values()
+                        .map(|end| end.index)
+                        .fold(highest_revision, u64::max),
                     ends: ends.iter().map(|(log, end)| (log.0, end.index)).collect(),
                     forks: ends
                         .iter()
@@ -143,17 +160,15 @@ impl BackupSource for ClusterSource {
         let until = request.until;
         let has_secrets = request.has_secrets;
 
-        if after >= until {
+        if after > until {
             // A log that has become shorter has lost entries.
-            let empty = ChangePage {
+            return Err(SourceError::ChangesLost);
+        }
+        if after == until {
+            return Ok(ChangePage {
                 commands: Vec::new(),
                 reached: until,
-            };
-            return if after == until {
-                Ok(empty)
-            } else {
-                Err(SourceError::ChangesLost)
-            };
+            });
         }
 
         let peer_request = wire::BackupChanges {
@@ -186,7 +201,7 @@ impl ClusterSource {
     /// A new cluster gets that log a moment after the others. A backup that began earlier could not
     /// continue, and would report a gap.
     pub(crate) async fn wait_for_registry_placement(&self) {
-        // After an error, the node is gone.
+        // The wait fails only if the node is shutting down.
         let _ = self
             .meta
             .clone()
@@ -220,7 +235,8 @@ impl ClusterSource {
             )
             .await;
 
-        // A hold without a response may have begun after another one has ended.
+        // A hold without a response may have begun after another one has ended. Then there was no
+        // moment at which all leaders held, and the cut may be inconsistent.
         if held.len() < leaders.len() {
             return Ok(None);
         }
@@ -229,9 +245,9 @@ impl ClusterSource {
             .map(|(log, (_, mark))| (log, mark))
             .collect();
 
-        // Half of a whole restore must not become the latest backup. An undo of single actors holds
-        // up no backup of the others: the backup has its mark, and a restore of that backup reads
-        // it.
+        // A half-finished restore of all data must not become the latest backup. A restore of
+        // single actors does not block backups: the backup then contains the registry's record of
+        // that open restore, and a restore of this backup reads it.
         if released.iter().any(|(_, response)| response.is_restoring) {
             return Err(SourceError::Refused(
                 "no backup is made until the restore has ended".to_owned(),
@@ -249,7 +265,11 @@ impl ClusterSource {
             .collect();
         let ends = cut_ends(&confirmed, &released)
             .filter(|ends| has_all_keys(state.partition_map(), ends));
-        Ok(ends.map(|ends| (ends, cut_time, highest_revision)))
+        Ok(ends.map(|ends| TimedEnds {
+            ends,
+            cut_time,
+            highest_revision,
+        }))
     }
 
     /// Confirms the leader of each log, as the first step of a cut. It holds nothing back, so a log
@@ -300,7 +320,8 @@ impl ClusterSource {
     ) -> Vec<(NodeId, wire::CutMarks)> {
         let mut calls = Vec::new();
         for node in nodes {
-            // The limit of a call does not include the wait for its link.
+            // The limit of a call does not include the wait for its link, so it gets a second
+            // timeout.
             calls.push(tokio::time::timeout(
                 limit,
                 self.links.request(*node, &step, limit),
@@ -362,8 +383,8 @@ impl ClusterSource {
         Err(link_error.map_or(SourceError::ChangesLost, unavailable))
     }
 
-    /// All nodes that are up and have a replica or may get one. A node keeps the changes of a
-    /// replica that has left it.
+    /// All nodes that are up and have a replica or may get one. Nodes without one count too,
+    /// because a node keeps the changes of a replica that has left it.
     fn storage_nodes(&self, state: &MetaState) -> BTreeSet<NodeId> {
         let holders = state
             .partitions
@@ -401,11 +422,15 @@ impl ClusterSource {
 
     /// The meta state, if the log indexes of `history` still mean the same entries.
     fn state_for_history(&self, history: &str) -> Result<Arc<MetaState>, SourceError> {
-        Some(self.state())
-            .filter(|state| self.history(state) == history)
-            .ok_or(SourceError::ChangesLost)
+        let state = self.state();
+        if self.history(&state) != history {
+            return Err(SourceError::ChangesLost);
+        }
+        Ok(state)
     }
 
+    /// Identifies the cluster and its recovery generation. Log indexes are comparable only within
+    /// one such history.
     fn history(&self, state: &MetaState) -> String {
         format!(
             "{}-{}",
@@ -539,7 +564,8 @@ async fn handle_changes(
     groups: Groups,
     range: wire::BackupChanges,
 ) -> Result<wire::BackupCommands, PeerFailure> {
-    // The first poll runs on the task of the link, and other calls wait for it.
+    // Yield before the work: the first poll runs on the task of the link, where it would delay
+    // other calls.
     tokio::task::yield_now().await;
     Ok(groups.backup_commands(PartitionId(range.partition), range.after, range.until))
 }

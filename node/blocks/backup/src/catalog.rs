@@ -1,6 +1,9 @@
-//! Decides which manifest restores a moment, and which backups may be deleted. Only the history
-//! says which backup is the latest. Times count where the operator has named one: for `--at`, and
-//! for the retention.
+//! Decides which manifest restores a moment, and which backups may be deleted.
+//!
+//! A backup has a chain of numbered *manifests*. Each makes it restorable up to one *cut*, a
+//! consistent moment of the cluster. Clocks may jump, so only the position in the cluster's history
+//! (`history.rs`) says which backup is the latest. Times count where the operator has named one:
+//! for `--at`, and for the retention.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -65,15 +68,16 @@ impl ChainOutline {
     /// Outlines the chain that restores `at`. `last` is the latest of the [`tips`]. The caller sets
     /// `position`.
     pub fn new(names: &[ManifestName], last: &ManifestName, at: Option<Timestamp>) -> Option<Self> {
-        // A writer that has repeated its first manifest may have left two. Every branch covers the
-        // later cut.
+        // A writer that has repeated its first manifest may have left two. The one with the later
+        // cut counts, because every branch covers that cut.
         let first = names
             .iter()
             .filter(|name| name.number == 1)
             .max()
             .or_else(|| names.iter().min())?;
 
-        // An earlier manifest with a later time than the last one has had a wrong clock.
+        // A manifest with a later time than the last one was written with a wrong clock, so it is
+        // ignored.
         let covering = at.and_then(|at| {
             names
                 .iter()
@@ -107,6 +111,7 @@ pub(crate) fn tips(names: &[ManifestName]) -> Vec<ManifestName> {
         *counts.entry(name.number).or_default() += 1;
     }
 
+    // A branch ends at a number that more manifests have than the next number.
     let is_tip =
         |name: &&ManifestName| counts.get(&name.number) > counts.get(&name.number.wrapping_add(1));
     let mut tips: Vec<_> = names.iter().filter(is_tip).collect();

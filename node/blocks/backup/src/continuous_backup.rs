@@ -1,6 +1,7 @@
 //! Elects one of the nodes with `--backup-to` to run the backup driver.
 //!
-//! The others poll that node every second. A node that gets no response queries all nodes, and the
+//! The driver (`driver.rs`) writes a *base*, which is a scan of all rows, and then the changes. The
+//! other nodes poll its node every second. A node that gets no response queries all nodes, and the
 //! one with the lowest id takes over. So backups continue while any node with the flag runs,
 //! whatever its role.
 //!
@@ -178,16 +179,18 @@ impl ContinuousBackup {
         let report = self.report();
         problems.set(BACKUP_FAILING, failure_problem(&report));
 
-        // Only the driver queries the others regularly.
-        let keys_differ =
-            (report.is_driving && self.0.keys_differ.load(Ordering::Relaxed)).then(|| {
-                let summary = format!(
-                    "only some of the nodes that back up to {} have a key",
-                    report.to
-                );
-                Problem::new(BACKUP_KEYS_DIFFER, summary, "give all of them the same")
-                    .with_subject(&report.to)
-            });
+        // Only the driver queries the others regularly, so only its knowledge of their keys is
+        // current.
+        let keys_differ = if report.is_driving && self.0.keys_differ.load(Ordering::Relaxed) {
+            let summary = format!(
+                "only some of the nodes that back up to {} have a key",
+                report.to
+            );
+            let problem = Problem::new(BACKUP_KEYS_DIFFER, summary, "give all of them the same");
+            Some(problem.with_subject(&report.to))
+        } else {
+            None
+        };
         problems.set(BACKUP_KEYS_DIFFER, keys_differ);
     }
 
@@ -335,7 +338,7 @@ impl ContinuousBackup {
 
             has_found_backup |= progress.saved_until.is_some() || progress.broken_reason.is_some();
             inner.state.send_modify(|state| {
-                // Until this driver has found a backup, the time that the last driver reported
+                // Until this driver has found a backup, the time that the previous driver reported
                 // still counts.
                 if has_found_backup {
                     state.saved_until = progress.saved_until;
@@ -347,7 +350,8 @@ impl ContinuousBackup {
         };
 
         let replaced = async {
-            // Nodes that start together may not know each other yet.
+            // Nodes that start together may not know each other yet, and both become drivers. So
+            // the first check comes early.
             tokio::time::sleep(DRIVER_POLL_INTERVAL).await;
             while self.query_role(local_node, queries).await == BackupRole::Drive {
                 tokio::time::sleep(ROLE_CHECK_INTERVAL).await;

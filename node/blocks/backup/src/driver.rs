@@ -1,5 +1,8 @@
 //! Makes backups: decides when to cut, when to read rows, and when to begin a new base.
 //!
+//! A *base* is a scan of all rows. A *cut* is a consistent set of positions in all logs, and its
+//! *manifest* makes the backup restorable up to there.
+//!
 //! The driver does one thing at a time. Every two seconds it makes a cut, and takes the changes up
 //! to that cut. In between it reads the rows of a base, if one is being made. So each cut follows
 //! all pages that were read before it, and the cluster never has to keep the changes of more than a
@@ -27,7 +30,7 @@ use tokio::time::Instant;
 use crate::source::{BackupSource, ClusterCut, SourceError};
 use crate::{BackupStore, BackupSummary};
 
-/// The interval between the end of one segment and the next cut.
+/// The pause between storing the changes of one cut and making the next cut.
 const CUT_INTERVAL: Duration = Duration::from_secs(2);
 /// The initial backoff after a failure. It grows up to [`CUT_INTERVAL`].
 const MIN_BACKOFF: Duration = Duration::from_millis(200);
@@ -127,7 +130,8 @@ pub async fn back_up_once(
     store: &BackupStore,
     mut on_progress: impl FnMut(&DriverProgress),
 ) -> Result<BackupSummary, Error> {
-    let mut driver = BackupDriver::new(source, store, None);
+    let base_interval = None;
+    let mut driver = BackupDriver::new(source, store, base_interval);
     let mut last_base = None;
     let mut last_progress_at = clock::runtime();
     loop {
@@ -144,9 +148,8 @@ pub async fn back_up_once(
 
         let should_give_up = driver.lost_bases >= MAX_LOST_BASES
             || clock::runtime() >= last_progress_at + STALL_TIMEOUT;
-        if let Some(error) = result
-            .err()
-            .filter(|error| should_give_up || !error.is_transient())
+        if let Err(error) = result
+            && (should_give_up || !error.is_transient())
         {
             return Err(error);
         }
@@ -195,9 +198,11 @@ pub async fn remove_old_backups(store: &BackupStore, cluster: &str, retention: D
         // A clock that jumps forward must not make the backups old.
         let now = clock::wall().min(clock::steady());
         match store.remove_old(cluster, retention, now).await {
-            Ok(removed) => removed
-                .iter()
-                .for_each(|id| tracing::info!(%id, "an old backup is removed")),
+            Ok(removed) => {
+                for id in &removed {
+                    tracing::info!(%id, "an old backup is removed");
+                }
+            }
             Err(error) => tracing::warn!(%error, "old backups cannot be removed"),
         }
         tokio::time::sleep(interval).await;
@@ -214,7 +219,7 @@ struct BackupDriver<'a> {
     may_resume: bool,
     /// The newest backup that can be restored.
     complete: Option<OpenBackup>,
-    /// A backup without a manifest.
+    /// The backup whose base is still being read, and which has no manifest yet.
     growing: Option<OpenBackup>,
     /// How many bases in a row could not be finished.
     lost_bases: u32,
@@ -314,24 +319,21 @@ impl<'a> BackupDriver<'a> {
         let growing_result = self.extend_growing(&cut, requested_at).await;
 
         if self.is_base_due(&cut) {
-            // The cut must follow the search. Otherwise another writer's manifest would look like a
-            // lost history.
+            // The base needs a new cut, made after the latest manifest was read. Otherwise another
+            // writer's manifest could be ahead of the cut, as if the cluster had lost part of its
+            // history.
             let latest = self.store.latest_position(&cut.cluster).await?;
             let cut = self.source.cut().await?;
-            self.growing = Some(OpenBackup::begin(
-                self.store,
-                latest,
-                &cut,
-                self.base_interval.is_some(),
-            )?);
+            let is_continuous = self.base_interval.is_some();
+            self.growing = Some(OpenBackup::begin(self.store, latest, &cut, is_continuous)?);
         }
         complete_result.and(growing_result)
     }
 
     /// Resumes the cluster's newest backup in the store, if there is one.
     async fn resume(&mut self) -> Result<(), Error> {
-        // This cut only identifies the cluster. The last driver may have written a later one
-        // meanwhile.
+        // This cut only identifies the cluster. It cannot extend the backup, because the previous
+        // driver may have written a later one meanwhile.
         let cut = self.source.cut().await?;
         self.complete = match OpenBackup::resume(self.store, &cut).await {
             Ok(found) => found,
@@ -351,7 +353,10 @@ impl<'a> BackupDriver<'a> {
             .map(|summary| summary.last_cut);
         let now = clock::wall();
         let credible = last_cut.filter(|at| at.saturating_since(now) <= CLOCK_TOLERANCE);
-        self.saved_until = credible.map(|at| Timestamp(clock::steady().0 - (now.0 - at.0).max(0)));
+        self.saved_until = credible.map(|at| {
+            let age_micros = (now.as_micros() - at.as_micros()).max(0);
+            Timestamp::from_micros(clock::steady().as_micros() - age_micros)
+        });
         self.may_resume = false;
         Ok(())
     }
@@ -369,16 +374,15 @@ impl<'a> BackupDriver<'a> {
             Ok(()) => self.saved_until = Some(requested_at),
             Err(error) if error.ends_backup() => {
                 tracing::info!(%error, "the last backup cannot go on, so a new one begins");
-                self.gap_since = complete
-                    .summary()
-                    .map(|summary| summary.last_cut)
-                    .filter(|_| !error.is_object_missing());
-                self.complete = None;
                 if error.is_object_missing() {
+                    self.gap_since = None;
                     self.saved_until = None;
                     tracing::warn!(%error, "the last backup cannot be restored any more");
                     self.broken_reason = Some(error.to_string());
+                } else {
+                    self.gap_since = complete.summary().map(|summary| summary.last_cut);
                 }
+                self.complete = None;
             }
             Err(error) => return Err(error),
         }
@@ -437,7 +441,8 @@ impl<'a> BackupDriver<'a> {
             let age = cut_time
                 .saturating_since(began)
                 .max(clock::runtime() - complete.opened_at);
-            // The age of a base from the future is not known, and `--at` would not find it.
+            // A base dated in the future is replaced too: its age is not known, and `--at` would
+            // not find it.
             self.base_interval.is_some_and(|every| {
                 age >= every || began.saturating_since(cut_time) > CLOCK_TOLERANCE
             })
@@ -490,6 +495,7 @@ impl StepSchedule {
         let delay = if result.is_ok() {
             interval
         } else {
+            // The backoff grows with the time for which the step has been failing.
             ((now - since) / 4).clamp(MIN_BACKOFF, CUT_INTERVAL)
         };
         self.due = now + delay;

@@ -43,7 +43,7 @@ pub enum Error {
     /// The backup with this id is encrypted, and there is no key.
     #[error("backup {0} is encrypted: give its key with --key-file or in CALLBOARD_BACKUP_KEY")]
     KeyNeeded(String),
-    /// The backup with this id is encrypted with another key.
+    /// The backup with this id is encrypted with a different key.
     #[error("backup {0} is encrypted with another key")]
     WrongKey(String),
     /// There is a key, and the backup with this id has none. Any writer of the bucket could have

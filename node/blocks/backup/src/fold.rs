@@ -1,9 +1,9 @@
 //! Reconstructs the rows of one moment from a base and its changes, in bounded memory.
 //!
-//! The base was read while the cluster served, so a row in it is from some moment of the scan. The
-//! changes begin before the scan and end after it. So the last change of a row is its value at the
-//! cut, and a row without a change had the same value all the time. PostgreSQL repairs a base
-//! backup in the same way (manual, "Continuous Archiving").
+//! The base, a scan of all rows, was read while the cluster served, so a row in it is from some
+//! moment of the scan. The changes begin before the scan and end after it. So the last change of a
+//! row is its value at the restored moment, and a row without a change had the same value all the
+//! time. PostgreSQL repairs a base backup in the same way (manual, "Continuous Archiving").
 //!
 //! Rows and changes are sorted by the row that they name. A change that deletes many rows names the
 //! prefix of their keys or the beginning of their range, and so comes just before them.
@@ -25,7 +25,7 @@ use crate::store::BackupStore;
 /// The bytes of rows that are sorted in memory.
 const SORT_BYTES: usize = 32 << 20;
 
-/// The first byte of a key.
+/// The first byte of a sort key, which orders the kinds of rows.
 const ACTOR_TYPES: u8 = 1;
 const REGISTRY: u8 = 2;
 const ACTORS: u8 = 3;
@@ -49,6 +49,7 @@ pub struct FoldedRows {
 struct RowFolder<K> {
     sorter: EntrySorter,
     keep: K,
+    /// Numbers the entries in the order of the backup, so that the latest change of a row wins.
     sequence: u64,
     /// The logs with a command after the requested moment. Their later commands are left out too,
     /// whatever their clocks.

@@ -1,9 +1,10 @@
 //! Orders the manifests of one cluster by its history. A clock may jump, so their times do not tell
 //! which is the latest.
 //!
-//! Logs only grow, so a later cut has more entries. They become shorter by a recovery, which raises
-//! the generation, or by an older copy of a data directory. A backup that begins behind the latest
-//! manifest therefore takes the next timeline.
+//! Logs only grow, so a later cut (the log positions that a manifest restores) has more entries.
+//! They become shorter by a recovery, which raises the generation, or by an older copy of a data
+//! directory. In the second case, a new backup begins behind the latest manifest. It then gets the
+//! next *timeline*, a counter that takes precedence over the rest of the position.
 //!
 //! Source: PostgreSQL's manual, "Continuous Archiving and Point-in-Time Recovery", section
 //! "Timelines".
@@ -29,6 +30,7 @@ pub(crate) struct HistoryPosition {
 pub(crate) struct LogPositions {
     #[serde(default)]
     timeline: u64,
+    /// The id of the cluster and its recovery generation, as `<cluster>-<generation>`.
     history: String,
     pub ends: BTreeMap<u32, u64>,
 }
@@ -87,10 +89,14 @@ impl LogPositions {
             .ends
             .iter()
             .all(|(log, end)| cut.ends.get(log) == Some(end));
+        if !is_caught_up {
+            return None;
+        }
+
         let (log, begin) = cut
             .forks
             .iter()
-            .find(|(log, _)| is_caught_up && !self.ends.contains_key(log))?;
+            .find(|(log, _)| !self.ends.contains_key(log))?;
         self.ends.insert(*log, *begin);
         Some(*log)
     }

@@ -1,8 +1,9 @@
 //! Checks that the objects of a backup that is being written are still in the store. Without one of
-//! them, no later moment can be restored.
+//! them, no later moment can be restored. Each object belongs to one of the backup's numbered
+//! manifests (`manifest.rs`).
 //!
 //! A day makes some 86,000 objects. So one check lists only those of [`WINDOW`] manifests, and the
-//! next check continues with the earlier ones. Each object takes 16 bytes here. A writer that
+//! next check continues with the earlier ones. Each object takes 16 bytes of memory. A writer that
 //! continues a backup learns the objects from the manifests during its first round. No object is
 //! read: `callboard backups --verify` does that.
 
@@ -88,7 +89,7 @@ impl ChainInventory {
             });
         }
 
-        self.window_end = Some(numbers.start).filter(|start| *start > 1);
+        self.window_end = (numbers.start > 1).then_some(numbers.start);
         Ok(())
     }
 
@@ -110,6 +111,7 @@ impl ChainInventory {
         let read = move |name: ManifestName| async move {
             match store.manifest(id, &name).await {
                 Err(error @ (Error::Unavailable(_) | Error::Denied(_))) => Err(error),
+                // A corrupt manifest matters only if the chain leads through it.
                 manifest => Ok((name, manifest.ok())),
             }
         };
@@ -131,11 +133,9 @@ impl ChainInventory {
                     object: name.path(id),
                 })?;
             self.add_manifest(&name);
-            manifest
-                .content
-                .objects
-                .iter()
-                .for_each(|entry| self.add_object(name.number, entry));
+            for entry in &manifest.content.objects {
+                self.add_object(name.number, entry);
+            }
             self.unread = manifest
                 .content
                 .previous

@@ -1,4 +1,5 @@
-//! The key of backups, and the keys derived from it by HKDF with SHA-256 (RFC 5869).
+//! The user's key, which encrypts the objects of backups and signs their manifests, and the keys
+//! derived from it by HKDF with SHA-256 (RFC 5869).
 //!
 //! | use | salt | info |
 //! |---|---|---|
@@ -48,6 +49,7 @@ impl BackupKey {
         };
 
         let mut bytes = Vec::new();
+        // The read is limited, with room for whitespace around the key.
         let read = std::fs::File::open(path)
             .and_then(|file| file.take(2 * MAX_KEY_BYTES as u64).read_to_end(&mut bytes));
         read.map_err(|error| Error::Key(format!("{}: {error}", path.display())))?;

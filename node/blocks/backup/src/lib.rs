@@ -24,8 +24,8 @@
 //! Only the first three know partitions and nodes.
 //!
 //! The base is read without a snapshot, as in PostgreSQL: the changes make it consistent. A
-//! revision is the log index plus an offset, which each claim, restore and import raises to the
-//! clock in microseconds.
+//! revision is the log index plus an offset, which each claim of a partition, each restore and each
+//! import raises to the clock in microseconds.
 //!
 //! # Terms
 //!

@@ -3,8 +3,8 @@
 //!
 //! The encoding is lossless: a value is embedded as it is only if it is JSON without a line break,
 //! and is otherwise written in Base64, under a different name. Unknown fields are ignored. An
-//! unknown `kind` or `op` is refused, so that an earlier version never errors a partial restore
-//! for a complete one.
+//! unknown `kind` or `op` is refused, so that an earlier version never reports a partial restore as
+//! complete.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -152,6 +152,7 @@ fn encode_bytes(bytes: &[u8]) -> (Option<Box<RawValue>>, Option<String>) {
         .ok()
         .filter(|text| !text.contains('\n') && !text.contains('\r'));
     let json = text.and_then(|text| serde_json::from_str::<Box<RawValue>>(text).ok());
+    // The parser drops whitespace around a value. Such a value would not come back unchanged.
     match json.filter(|json| json.get().len() == bytes.len()) {
         Some(json) => (Some(json), None),
         None => (None, Some(BASE64_STANDARD.encode(bytes))),
@@ -397,9 +398,11 @@ impl RecordLine {
         key: &str,
     ) -> Result<ActorKey, String> {
         let full_key = require(self.key.take(), "key")?;
-        let prefix = full_key
-            .strip_suffix(key)
-            .and_then(|rest| rest.strip_suffix("||").or(rest.is_empty().then_some("")));
+        let prefix = match full_key.strip_suffix(key) {
+            Some("") => Some(""),
+            Some(rest) => rest.strip_suffix("||"),
+            None => None,
+        };
         let prefix = prefix
             .ok_or("`key` is neither `stateKey`, nor a prefix with `||` and `stateKey`")?
             .to_owned();
@@ -435,7 +438,7 @@ impl RecordLine {
             RecordName::State { actor, key } => {
                 let value = StateValue {
                     value: require(decode_bytes(self.value, self.value_base64)?, "value")?,
-                    expires_at: self.expires_at.map(|at| at.0),
+                    expires_at: self.expires_at.map(|JsonTime(at)| at),
                     revision: self.etag.and_then(|etag| etag.parse().ok()).unwrap_or(0),
                 };
                 BackupRecord::State { actor, key, value }
@@ -449,14 +452,14 @@ impl RecordLine {
     }
 
     fn into_reminder(self) -> Result<StoredReminder, String> {
-        let due = require(self.due, "due")?.0;
+        let JsonTime(due) = require(self.due, "due")?;
         let spec = ReminderSpec {
             data: decode_bytes(self.data, self.data_base64)?,
             due_time: self.due_time.unwrap_or_default(),
             period: self.period.unwrap_or_default(),
             ttl: self.ttl.unwrap_or_default(),
             repeats: self.repeats,
-            expires_at: self.expires_at.map(|at| at.0),
+            expires_at: self.expires_at.map(|JsonTime(at)| at),
             policy: match self.failure_policy {
                 None => FailurePolicy::default(),
                 Some(LinePolicy::Drop) => FailurePolicy::Drop,
@@ -475,7 +478,7 @@ impl RecordLine {
             reminder_version: self.version.unwrap_or(0),
             occurrence: self.occurrence.unwrap_or(1),
             due,
-            registered: self.registered.map_or(due, |at| at.0),
+            registered: self.registered.map_or(due, |JsonTime(at)| at),
             dropped: self.dropped.unwrap_or(0),
             skipped: self.skipped.unwrap_or(0),
         })

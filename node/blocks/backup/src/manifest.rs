@@ -1,10 +1,11 @@
-//! Manifests: each makes one cut of a backup restorable, and is written after all objects that it
-//! names.
+//! Manifests: each makes one *cut* (a consistent moment of the cluster) restorable, and is written
+//! after all objects that it names.
 //!
-//! The first one names the base, and the changes up to the first cut after it. Each later one names
-//! its predecessor, and the changes since. A name has the checksum of its content, so no object is
-//! ever replaced by a different one. Two writers that continue the same backup make two branches,
-//! and each is complete. So the bucket needs neither locks nor conditional writes.
+//! The first one names the *base*, a scan of all rows, and the changes up to the first cut after
+//! it. Each later one names its predecessor, and the changes since. The name of an object contains
+//! the checksum of its content, so no object is ever replaced by a different one. Two writers that
+//! continue the same backup make two branches, and each is complete. So the bucket needs neither
+//! locks nor conditional writes.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

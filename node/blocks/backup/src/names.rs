@@ -1,5 +1,6 @@
-//! The names of backups and of their manifests. Their times are those of the writer's clock, which
-//! may be wrong.
+//! The names of backups and of their manifests (`manifest.rs`). They carry enough to outline a
+//! backup from a listing of the bucket. Their times are those of the writer's clock, which may be
+//! wrong.
 
 use std::fmt;
 
@@ -101,6 +102,7 @@ impl fmt::Display for BackupId {
 /// by their cuts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ManifestName {
+    /// The latest moment that this manifest restores.
     pub cut: Timestamp,
     /// The position in the chain, starting at 1.
     pub number: u64,

@@ -1,5 +1,5 @@
-//! The objects with rows or changes: whole lines, compressed by gzip (RFC 1952), and then encrypted
-//! if there is a key.
+//! Packs and unpacks the objects (files) that hold a backup's rows or changes: whole lines of JSON,
+//! compressed by gzip (RFC 1952), and then encrypted if there is a key.
 //!
 //! An object is written and read in one request, and is checked as a whole before one of its lines
 //! is used.

@@ -1,4 +1,7 @@
 //! Lists backups, finds the objects that restore a moment, and downloads and verifies them.
+//!
+//! A backup is a *base*, which is a scan of all rows, and the changes since. Its *manifests* form a
+//! chain: each names the objects that lead up to one *cut*, a consistent moment of the cluster.
 
 use std::collections::BTreeMap;
 
@@ -202,9 +205,8 @@ impl BackupStore {
             bytes_read = bytes_read.saturating_add(object.entry.bytes);
             report.objects += 1;
 
-            match run_blocking(move || object.read_lines(&id, &stored?, key.as_ref(), |_| Ok(())))
-                .await
-            {
+            let check = move || object.read_lines(&id, &stored?, key.as_ref(), |_| Ok(()));
+            match run_blocking(check).await {
                 Ok(()) => {}
                 Err(error @ (Error::Missing { .. } | Error::Corrupt { .. })) => {
                     report.problems.push(error)
@@ -257,7 +259,8 @@ impl BackupStore {
             let chain = self.outline_chain(&id, at).await?;
             Ok::<_, Error>(BackupOutline { id, chain })
         };
-        // The names of one backup may take five megabytes.
+        // Only a few backups are listed at a time, because the manifest names of one may take five
+        // megabytes.
         let outlines = stream::iter(ids).map(outline).buffered(4).boxed();
         outlines.try_collect().await
     }
@@ -348,8 +351,8 @@ impl BackupStore {
                 .await
                 .map(|manifest| (manifest.previous, manifest.objects));
             match link {
-                // Each further manifest would wait for the same failure. Corruption counts only
-                // within the chain.
+                // A failing store ends the search, because each further read would wait for the
+                // same failure. A corrupt manifest matters only if the chain leads through it.
                 Err(error @ (Error::Unavailable(_) | Error::Denied(_))) => Err(error),
                 link => Ok((name.to_string(), link)),
             }
@@ -374,8 +377,9 @@ impl BackupStore {
                 object: format!("{id}/manifests/{}", name.escape_debug()),
             };
             let (predecessor, entries) = links.remove(&name).ok_or_else(missing)??;
-            // If the writer's clock was ahead, the manifests before the last one may have later
-            // commands, too.
+            // If the writer's clock was ahead, manifests before the last one may have commands
+            // after `time`, too. So the limit is lifted only from the first manifest, or from one
+            // whose cut is not after `time`.
             if predecessor.is_none()
                 || ManifestName::parse(&name).is_none_or(|name| name.cut <= time)
             {
@@ -419,14 +423,13 @@ impl NeededObject {
             };
 
             match self.entry.content {
-                ObjectContent::Rows => visit(ObjectLine::Row(
-                    &BackupRecord::from_line(line).map_err(unreadable)?,
-                    line,
-                ))?,
+                ObjectContent::Rows => {
+                    let row = BackupRecord::from_line(line).map_err(unreadable)?;
+                    visit(ObjectLine::Row(&row, line))?;
+                }
                 ObjectContent::Changes => {
-                    visit(ObjectLine::Command(
-                        &CommandChanges::from_line(line).map_err(unreadable)?,
-                    ))?;
+                    let command = CommandChanges::from_line(line).map_err(unreadable)?;
+                    visit(ObjectLine::Command(&command))?;
                 }
             }
         }
@@ -440,9 +443,9 @@ fn batches(objects: &[NeededObject]) -> Vec<Vec<NeededObject>> {
     let mut bytes = 0_u64;
     for object in objects {
         bytes = bytes.saturating_add(object.entry.bytes);
-        if let Some(batch) = batches
-            .last_mut()
-            .filter(|batch| batch.len() < MAX_CONCURRENT_REQUESTS && bytes <= BATCH_BYTES)
+        if let Some(batch) = batches.last_mut()
+            && batch.len() < MAX_CONCURRENT_REQUESTS
+            && bytes <= BATCH_BYTES
         {
             batch.push(object.clone());
         } else {

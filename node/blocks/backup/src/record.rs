@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 /// One row of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupRecord {
-    /// The app that has registered an actor type first. Its id begins the keys of that type in
-    /// lists.
+    /// The app that has registered an actor type first. Listings show its id as the prefix of that
+    /// type's state keys.
     ActorType {
         /// The namespace of the app.
         namespace: String,
@@ -96,7 +96,8 @@ pub enum RecordChange {
     Delete(RecordName),
     /// Deletes all values of an actor or bucket. Each deleted reminder has a change of its own.
     DeleteAllState(ActorKey),
-    /// Deletes the values with these keys. A trim of a shard does that.
+    /// Deletes the values with these keys. This happens when old events of a topic's shard are
+    /// trimmed.
     DeleteStateRange(ActorKey, Range<String>),
     /// Deletes all rows of the registry group whose keys begin with these bytes.
     DeleteRegistryBelow(Bytes),

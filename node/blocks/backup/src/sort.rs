@@ -1,5 +1,6 @@
 //! Sorts more entries than fit into memory, and keeps only the latest entry of each key: an
-//! external merge sort (Knuth, The Art of Computer Programming, section 5.4).
+//! external merge sort (Knuth, The Art of Computer Programming, section 5.4). A restore uses it to
+//! combine the rows of a backup with their changes (`fold.rs`).
 //!
 //! The files have no names. So no other user can read them, and a process that is killed leaves
 //! none behind.
@@ -23,7 +24,9 @@ pub(crate) struct SortEntry {
     /// Otherwise `key` is a deleted prefix or, with a `line`, the start of a deleted range that
     /// ends before `line`. Such a key is distinct from that of a row with equal bytes.
     pub is_row: bool,
+    /// The position of the entry in the backup. It is reversed, so that the latest sorts first.
     pub sequence: Reverse<u64>,
+    /// For a row, its JSON line, which is empty if the row was deleted.
     pub line: Vec<u8>,
 }
 
@@ -184,7 +187,9 @@ impl MergedEntries {
             total,
             consumed: 0,
         };
-        (0..merged.files.len()).try_for_each(|index| merged.refill(index))?;
+        for index in 0..merged.files.len() {
+            merged.refill(index)?;
+        }
         Ok(merged)
     }
 
@@ -214,8 +219,9 @@ impl MergedEntries {
     }
 
     fn refill(&mut self, index: usize) -> io::Result<()> {
-        self.heads
-            .extend(SortEntry::read(&mut self.files[index])?.map(|entry| Reverse((entry, index))));
+        if let Some(entry) = SortEntry::read(&mut self.files[index])? {
+            self.heads.push(Reverse((entry, index)));
+        }
         Ok(())
     }
 }

@@ -25,8 +25,8 @@ pub trait BackupSource: Send + Sync {
     ///
     /// # Errors
     ///
-    /// `Unavailable`: no replica can respond at this moment. `ChangesLost`: the cluster has another
-    /// history.
+    /// `Unavailable`: no replica can respond at this moment. `ChangesLost`: the cluster has a
+    /// different history.
     async fn scan(&self, request: &BaseScan) -> Result<BasePage, SourceError>;
 
     /// Reads about 1 MiB of the changes of a log, in whole commands.
@@ -63,7 +63,7 @@ pub struct ClusterCut {
     pub highest: u64,
 }
 
-/// A request for a page of rows.
+/// A request for a page of rows for a *base*, the full scan with which a backup begins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BaseScan {

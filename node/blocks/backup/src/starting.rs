@@ -1,4 +1,5 @@
-//! Assembles a node's part in backups, in the two phases of its start.
+//! Assembles a node's part in backups, in the two phases of its start: handlers are registered
+//! before the node accepts links from other nodes, and the continuous backup starts after that.
 
 use callboard_base::tasks::TaskKind;
 use callboard_network::block_context::BlockContext;
@@ -45,8 +46,10 @@ impl<'a> StartingBackup<'a> {
     ///
     /// The directory cannot be used.
     pub fn prepare_directory(&self) -> Result<(), Error> {
-        let backup = self.continuous.as_ref();
-        backup.map_or(Ok(()), ContinuousBackup::prepare_directory)
+        match &self.continuous {
+            Some(backup) => backup.prepare_directory(),
+            None => Ok(()),
+        }
     }
 
     /// Adds the handlers for reads of this node's replicas, and for [`BackupStatusQuery`].

@@ -1,6 +1,9 @@
 //! Writes, reads, lists and removes the objects of a backup directory or bucket, using the
 //! `object_store` crate.
 //!
+//! Each backup has a directory with `manifests`, `rows` and `changes`. Every name in those begins
+//! with the number of its manifest (`manifest.rs`), so a listing can cover a range of numbers.
+//!
 //! Writes are atomic. On a file system, the file and its directory are synced before the write
 //! returns.
 
@@ -31,7 +34,8 @@ use crate::object::MAX_OBJECT_BYTES;
 use crate::transport::BucketTransport;
 use crate::url::{BackupLocation, BackupUrl, CloudStorage, check_setting};
 
-/// The number of manifests that one list request covers. A page of a listing has 1,000 names.
+/// The number of manifests that one list request covers. They fit into one page of a listing, which
+/// has 1,000 names.
 const MANIFESTS_PER_RANGE: u64 = 990;
 /// The index of the last range, which covers all remaining numbers. This bounds the number of
 /// requests even if a name contains a huge number.
@@ -68,9 +72,8 @@ impl BackupStore {
     pub fn open(url: &BackupUrl, key: Option<BackupKey>) -> Result<Self, Error> {
         if let BackupLocation::Bucket { cloud, .. } = &url.location {
             for (name, value) in std::env::vars_os() {
-                if let Some(name) = name
-                    .to_str()
-                    .filter(|name| name.starts_with(cloud.env_prefix()))
+                if let Some(name) = name.to_str()
+                    && name.starts_with(cloud.env_prefix())
                 {
                     check_setting(name, &value.to_string_lossy())?;
                 }
@@ -123,7 +126,8 @@ impl BackupStore {
             .map_err(|error| directory_error(directory, &error))
     }
 
-    /// Writes a small object beside the backups, and removes it if the bucket allows that.
+    /// Tests whether this node can write: stores a small object beside the backups, and removes it
+    /// if the bucket allows that.
     ///
     /// # Errors
     ///
@@ -140,6 +144,7 @@ impl BackupStore {
         result.map_err(|error| self.request_error("write to", &error))?;
 
         let paths = futures_util::stream::iter([Ok::<_, object_store::Error>(path)]).boxed();
+        // Counting drives the stream of deletions, whose errors are ignored.
         self.objects.delete_stream(paths).count().await;
         Ok(())
     }
@@ -151,11 +156,8 @@ impl BackupStore {
         name: &str,
         bytes: Vec<u8>,
     ) -> Result<(), Error> {
-        if let Some(directory) = self
-            .url
-            .directory()
-            .map(|directory| directory.join(backup.as_str()))
-        {
+        if let Some(root) = self.url.directory() {
+            let directory = root.join(backup.as_str());
             run_blocking(move || {
                 create_private_directory(&directory)
                     .map_err(|error| directory_error(&directory, &error))
@@ -256,7 +258,8 @@ impl BackupStore {
         backup: &BackupId,
     ) -> Result<Vec<ManifestName>, Error> {
         if !self.url.location.lists_in_order() {
-            return Ok(self.manifests_in(backup, 0..u64::MAX).await?.0);
+            let (names, _has_more) = self.manifests_in(backup, 0..u64::MAX).await?;
+            return Ok(names);
         }
 
         let list_range = move |index: u64| async move {
@@ -341,7 +344,7 @@ impl BackupStore {
             .await
             .map_err(|error| self.request_error("list", &error))?
         {
-            let Some((name, number)) = object.location.filename().zip(manifest_number(&object))
+            let (Some(name), Some(number)) = (object.location.filename(), manifest_number(&object))
             else {
                 continue;
             };
@@ -389,13 +392,10 @@ impl BackupStore {
         }
 
         // On a file system, subdirectories remain, and perhaps the file of an interrupted write.
-        let Some(directory) = self
-            .url
-            .directory()
-            .map(|directory| directory.join(backup.as_str()))
-        else {
+        let Some(root) = self.url.directory() else {
             return Ok(());
         };
+        let directory = root.join(backup.as_str());
         run_blocking(move || match std::fs::remove_dir_all(&directory) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(directory_error(&directory, &error))
@@ -430,7 +430,8 @@ impl std::fmt::Debug for BackupStore {
 
 /// The number of the manifest that an object belongs to.
 fn manifest_number(object: &ObjectMeta) -> Option<u64> {
-    object.location.filename()?.split_once('-')?.0.parse().ok()
+    let (number, _rest) = object.location.filename()?.split_once('-')?;
+    number.parse().ok()
 }
 
 /// Builds the `object_store` client for a location.
@@ -452,7 +453,8 @@ fn connect(location: &BackupLocation) -> object_store::Result<Arc<dyn ObjectStor
         } => (*cloud, bucket, Path::parse(prefix)?, options),
     };
 
-    // The callers retry for longer, and report the failure meanwhile.
+    // Few retries are enough here, because the callers retry for longer, and report the failure
+    // meanwhile.
     let retry = RetryConfig {
         max_retries: 4,
         retry_timeout: Duration::from_secs(15),
@@ -532,7 +534,11 @@ fn directory_error(directory: &std::path::Path, error: &io::Error) -> Error {
 /// echo the request headers, so only its code and message are kept.
 fn without_secrets(text: &str) -> String {
     let (before, xml) = text.split_at(text.find('<').unwrap_or(text.len()));
-    let element = |name: &str| Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
+    let element = |name: &str| {
+        let (_, after_tag) = xml.split_once(&format!("<{name}>"))?;
+        let (content, _) = after_tag.split_once('<')?;
+        Some(content)
+    };
     let safe_parts = [Some(before), element("Code"), element("Message")]
         .into_iter()
         .flatten();

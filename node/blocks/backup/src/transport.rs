@@ -1,9 +1,9 @@
 //! Sends the requests of `object_store` with the HTTP client of the node. So the binary has only
 //! one client.
 //!
-//! Every request that backups make is safe to retry. The rules for outbound calls of apps do
-//! not apply: the operator names the server, and the credentials may come from the metadata service
-//! of a cloud.
+//! Every request that backups make is safe to retry. The rules that keep outbound calls of apps
+//! away from sensitive addresses do not apply: the operator names the server, and the credentials
+//! may come from the metadata service of a cloud.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,7 +46,7 @@ const LIMITS: PoolLimits = PoolLimits {
 };
 
 /// The connections of one client of `object_store`, by scheme and server. The settings name a few
-/// servers at most.
+/// servers at most, so the map needs no limit.
 #[derive(Default)]
 pub(crate) struct BucketTransport {
     pools: Mutex<BTreeMap<String, Arc<Http1Pool>>>,
@@ -65,6 +65,7 @@ impl HttpService for BucketTransport {
         let body = body.collect().await?.to_bytes();
         let server = signed_host(&head.uri);
         let pool = self.pool(&head.uri, &server)?;
+        // No background task closes idle connections here, so each request does.
         pool.sweep();
 
         let mut target = head

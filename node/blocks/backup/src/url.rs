@@ -118,7 +118,8 @@ impl BackupUrl {
             ));
         }
 
-        let (path, query) = rest[2..].split_once('?').unwrap_or((&rest[2..], ""));
+        let rest = &rest["//".len()..];
+        let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
         if !is_word(bucket) {
             return Err(invalid_url(
@@ -129,7 +130,9 @@ impl BackupUrl {
         let prefix = percent_decode(prefix)?;
         let mut parts: Vec<&str> = prefix.split('/').filter(|part| !part.is_empty()).collect();
         let backup_id = parts.last().and_then(|last| BackupId::parse(last));
-        parts.truncate(parts.len() - usize::from(backup_id.is_some()));
+        if backup_id.is_some() {
+            parts.pop();
+        }
 
         let options = query
             .split('&')
@@ -188,6 +191,7 @@ impl BackupUrl {
 
     fn from_directory(directory: &Path) -> Result<Self, Error> {
         let url_error = |error: std::io::Error| Error::Url(error.to_string());
+        // Only the part up to a `..` is resolved on disk, because the directory may not exist yet.
         let mut path = PathBuf::new();
         for part in std::path::absolute(directory)
             .map_err(url_error)?

@@ -1,5 +1,9 @@
 //! Writes one backup, and removes those that are no longer needed.
 //!
+//! A backup is a *base*, which is a scan of all rows, and the changes since. Both are stored as
+//! lines in objects. Each commit adds a *manifest* that names the new objects, and makes that
+//! moment restorable.
+//!
 //! The writer keeps nothing on disk. It holds one unfinished object of rows, one of changes, and
 //! the lines of one call. A call that fails or is dropped neither consumes its input nor loses
 //! data, so the caller can retry it.
@@ -24,8 +28,8 @@ use crate::store::BackupStore;
 pub struct BackupCut {
     /// The time of the cut. It is before that of the previous cut if a clock has gone back.
     pub at: Timestamp,
-    /// The highest revision or epoch that the caller knows, or 0. The writer adds the revisions of
-    /// the rows.
+    /// The highest revision or epoch that the caller knows, or 0. The writer raises it to the
+    /// highest revision among the rows.
     pub highest: u64,
     /// The state that a writer needs to resume from this cut. It is not encrypted.
     pub resume: serde_json::Value,
@@ -39,7 +43,9 @@ pub struct BackupWriter {
     summary: BackupSummary,
     /// The first and the latest manifest.
     chain: Option<(ManifestName, ManifestName)>,
+    /// The lines of the unfinished object of rows.
     rows: Vec<u8>,
+    /// The lines of the unfinished object of changes.
     changes: Vec<u8>,
     /// The lines of objects that are complete and not stored yet.
     pending_uploads: VecDeque<(ObjectContent, Bytes)>,
@@ -121,8 +127,8 @@ impl BackupStore {
     }
 
     /// Removes the continuous backups of the cluster that no moment within `retention` before `now`
-    /// needs, and returns their ids. The newest complete backup always stays, and so do those of
-    /// commands and of other clusters.
+    /// needs, and returns their ids. The newest complete backup always stays, and so do one-off
+    /// backups and those of other clusters.
     ///
     /// # Errors
     ///
@@ -137,12 +143,12 @@ impl BackupStore {
             .outlines(self.continuous_backup_ids(cluster).await?, None)
             .await?;
         let retention = i64::try_from(retention.as_micros()).unwrap_or(i64::MAX);
+        let horizon = Timestamp::from_micros(now.as_micros().saturating_sub(retention));
 
         let mut needed = None;
-        if let Some((id, chain)) =
-            catalog::oldest_needed(&backups, Timestamp(now.0.saturating_sub(retention)))
-        {
-            // The key may have changed since, so the signature is not checked.
+        if let Some((id, chain)) = catalog::oldest_needed(&backups, horizon) {
+            // It replaces older backups only if its first manifest is readable. The key may have
+            // changed since, so the signature is not checked.
             match self.manifest(id, &chain.first).await {
                 Ok(_) => needed = Some(chain),
                 Err(error @ (Error::Unavailable(_) | Error::Denied(_))) => return Err(error),
@@ -265,6 +271,7 @@ impl BackupWriter {
             backup.first_cut = self.summary.first_cut;
         }
 
+        // Close every object that is not empty.
         self.close_objects(1);
         self.upload().await?;
         backup.bytes = self.summary.bytes;
@@ -284,10 +291,10 @@ impl BackupWriter {
             .await?;
 
         self.inventory.add_manifest(&name);
-        let first = self
-            .chain
-            .take()
-            .map_or_else(|| name.clone(), |(first, _)| first);
+        let first = match self.chain.take() {
+            Some((first, _latest)) => first,
+            None => name.clone(),
+        };
         self.chain = Some((first, name));
         self.stored.clear();
         self.summary = manifest.backup;

@@ -1,4 +1,7 @@
 //! The Dapr API of output bindings, over HTTP and gRPC.
+//!
+//! `route` matches requests, `http` and `grpc` decode them, and `operations` does the work with the
+//! parts in `context`.
 
 mod context;
 mod grpc;

@@ -1,5 +1,5 @@
-//! Runs the attempts of a call or an event under the user's Resiliency policy. Without a policy
-//! there is one attempt.
+//! Runs the attempts of a call of an output binding, or of an event for the app, under the user's
+//! Resiliency policy. Without a policy there is one attempt.
 
 use std::time::Duration;
 
@@ -59,9 +59,10 @@ impl RepeatableCall for BindingAttempts<'_> {
     }
 
     fn outcome(result: &BindingResult) -> AttemptOutcome {
-        result
-            .as_ref()
-            .map_or_else(|failure| failure.outcome, |_| AttemptOutcome::Succeeded)
+        match result {
+            Ok(_) => AttemptOutcome::Succeeded,
+            Err(failure) => failure.outcome,
+        }
     }
 
     fn refused(&self, refusal: BreakerRefusal) -> BindingResult {

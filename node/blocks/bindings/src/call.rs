@@ -1,4 +1,5 @@
-//! A call of a binding: the request, the response, and the failure.
+//! The request, the response and the failure of a call, which all types of bindings share. An event
+//! that an input binding sends to the app has the same failure type.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

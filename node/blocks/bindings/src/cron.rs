@@ -1,9 +1,10 @@
-//! `bindings.cron`: each tick reaches one instance of the app.
+//! `bindings.cron`: calls the app on a schedule. Each tick reaches one instance of the app.
 //!
-//! A schedule is a job of the app. Each node whose app wants the binding creates that job unless it
-//! exists, so a restart or a further instance does not move the ticks. The owner of the job chooses
-//! a healthy instance for each tick, and skips missed ticks. The node of that instance gives
-//! the tick to its app, under the binding's inbound policy.
+//! A schedule is a job of the app, as in Dapr's jobs API, and is stored like a reminder. Each node
+//! whose app wants the binding creates that job unless it exists, so a restart or a further
+//! instance does not move the ticks. The owner of the job chooses a healthy instance for each tick,
+//! and skips missed ticks. The node of that instance gives the tick to its app, under the binding's
+//! inbound policy.
 //!
 //! The name of the job depends on the schedule, so a job never changes. If no instance has its
 //! binding and schedule any more, it is deleted at its next tick (`strays`). A node without a cron
@@ -48,7 +49,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The timeout for querying whether the app subscribes to a binding.
 const SUBSCRIPTION_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The failure policy of cron jobs. The owner retries only if an instance has refused a tick. A
-/// tick that the app has failed is dropped.
+/// tick whose handler has failed in the app is dropped.
 const TRY_OTHER_INSTANCES: FailurePolicy = FailurePolicy::Constant {
     interval_micros: 100_000,
     max_retries: Some(3_000),
@@ -119,7 +120,9 @@ impl CronTicks {
 
         loop {
             let view = views.borrow_and_update().clone();
-            if std::mem::replace(&mut queried_process, view.app_process) != view.app_process {
+            if view.app_process != queried_process {
+                // The app has restarted, and may now have different handlers.
+                queried_process = view.app_process;
                 self.subscriptions.lock().clear();
             }
 
@@ -135,7 +138,9 @@ impl CronTicks {
                 None
             };
 
-            if let Some(reason) = failure.as_ref().filter(|_| failure != last_failure) {
+            if let Some(reason) = &failure
+                && failure != last_failure
+            {
                 tracing::warn!("{reason}; trying again");
             }
             let delay = if failure.is_some() {
@@ -257,27 +262,29 @@ impl CronTicks {
         job: &str,
         mut headers: HeaderMap,
     ) -> Result<Response<Bytes>, AppError> {
-        // During a blocked shutdown the app is still healthy, so the owner still chooses it.
+        // While the node delays its shutdown, the app is still healthy, so the owner still chooses
+        // it. The refusal sends the tick to a different instance.
         if self.shutdown.graceful.is_cancelled() || self.app.is_draining() {
             return Ok(refusal("this instance of the app is stopping"));
         }
 
         let resources = self.outputs.resources.current();
         let found = resources.bindings.iter().find_map(|binding| {
-            binding
-                .cron()
-                .filter(|cron| cron.job == job)
-                .map(|cron| (binding.name.as_str(), cron, self.known_subscription(cron)))
+            let cron = binding.cron().filter(|cron| cron.job == job)?;
+            Some((binding.name.as_str(), cron))
         });
-        let (name, cron) = match found {
-            Some((name, cron, Some(true))) => (name, cron),
-            Some((_, _, None)) => {
+        let Some((name, cron)) = found else {
+            return Ok(self.refuse(job, &headers).await);
+        };
+        match self.known_subscription(cron) {
+            Some(true) => {}
+            Some(false) => return Ok(self.refuse(job, &headers).await),
+            None => {
                 return Ok(refusal(
                     "the app has not said yet whether it wants this cron binding",
                 ));
             }
-            Some((_, _, Some(false))) | None => return Ok(self.refuse(job, &headers).await),
-        };
+        }
 
         let mut span = Span::root(&mut headers, || format!("bindings/{name}"));
         let event = InputEvent {
@@ -295,7 +302,9 @@ impl CronTicks {
         let begin = || self.deliver(&event).boxed();
         let result =
             attempts::with_timeout(self.tick_timeout, attempts::run(policy, name, &begin)).await;
-        if let Some(failure) = result.as_ref().err().filter(|failure| failure.is_unsent) {
+        if let Err(failure) = &result
+            && failure.is_unsent
+        {
             return Err(AppError::NotSent(failure.to_string()));
         }
 
@@ -305,6 +314,7 @@ impl CronTicks {
         };
 
         span.set_error(&failure);
+        // The failure is marked as permanent, so that the owner does not retry the tick.
         let mut response = Response::new(Bytes::from(failure.to_string()));
         *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
         response
@@ -334,7 +344,8 @@ impl CronTicks {
             headers: event.headers.clone(),
         };
         for output in &handled.to {
-            // The app has handled the tick, so it does not get it again.
+            // The app has handled the tick and must not get it again, so this failure is not
+            // retried.
             let failed = |reason: BindingFailure| {
                 BindingFailure::refused(format!("output binding {output}: {reason}"))
             };
@@ -351,7 +362,10 @@ impl CronTicks {
         let tick = headers
             .get(TICK_NUMBER)
             .and_then(|number| number.to_str().ok()?.parse::<u64>().ok());
-        let is_stray = tick.is_some_and(|tick| self.refused_ticks.lock().record_refusal(job, tick));
+        let is_stray = match tick {
+            Some(tick) => self.refused_ticks.lock().record_refusal(job, tick),
+            None => false,
+        };
         if is_stray
             && self
                 .actors

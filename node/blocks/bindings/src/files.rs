@@ -1,4 +1,5 @@
-//! `bindings.localstorage`: files in one directory. The calls here block.
+//! `bindings.localstorage`: creates, reads, lists and deletes files in one directory. The calls
+//! here block their thread.
 //!
 //! No file name can escape the directory. A name may not have `..`, and each of its parts is opened
 //! relative to the open directory before it, without following a symbolic link (`openat` with
@@ -129,11 +130,10 @@ fn decode_content(request: &BindingRequest) -> Bytes {
         .copied()
         .filter(|byte| !matches!(byte, b'\r' | b'\n'))
         .collect();
-    STANDARD
-        .decode(encoded)
-        .ok()
-        .filter(|decoded| !decoded.is_empty())
-        .map_or(data, Bytes::from)
+    match STANDARD.decode(encoded) {
+        Ok(decoded) if !decoded.is_empty() => Bytes::from(decoded),
+        Ok(_) | Err(_) => data,
+    }
 }
 
 /// Opens a directory in `parent`, without following a symbolic link.
@@ -166,10 +166,11 @@ impl BindingRoot {
         let protected = binding.own_files.protected_from_bindings();
         let configured_path = std::path::absolute(&binding.root)?;
         if !configured_path.is_dir() {
-            // With `..` in the path, directories may also be made beside the root.
-            configured_path
-                .ancestors()
-                .try_for_each(|ancestor| protected.check(ancestor))?;
+            // With `..` in the path, directories may also be made beside the root, so every
+            // ancestor is checked.
+            for ancestor in configured_path.ancestors() {
+                protected.check(ancestor)?;
+            }
             std::fs::create_dir_all(&configured_path)?;
         }
 
@@ -251,6 +252,7 @@ fn read(root: &BindingRoot, directories: &[&str], name: &str) -> io::Result<Byte
         return Err(io::Error::new(ErrorKind::InvalidInput, reason));
     }
 
+    // The content counts against the node's memory limit for bodies until it is sent.
     let memory = HeldMemory::for_body(metadata.len()).map_err(io::Error::other)?;
     let mut content = Vec::with_capacity(metadata.len() as usize);
     file.take(metadata.len()).read_to_end(&mut content)?;
@@ -271,18 +273,19 @@ fn list(root: &BindingRoot, directories: &[&str]) -> io::Result<Vec<String>> {
     root.protected.check(&root.real_path.join(&path))?;
 
     let mut files = Vec::new();
+    let mut visited = 0;
     walk(
         root,
         &root.open_directory(directories)?,
         &path,
-        &mut 0,
+        &mut visited,
         &mut files,
     )?;
     files.sort();
     Ok(files)
 }
 
-/// Recursively collects the files in `directory`, whose `path` is relative to the root. Closed
+/// Recursively collects the files in `directory`, whose `path` is relative to the root. Protected
 /// files, and those with more parts than a name may have, are left out.
 fn walk(
     root: &BindingRoot,

@@ -15,8 +15,8 @@
 //! ```
 //!
 //! The node makes its [`OutputBindings`], and calls [`start_ticks`]. `callboard-resources` reads
-//! the settings. Each call and each tick looks its binding up there, so a changed file needs no
-//! further step.
+//! the settings. Each call and each tick looks its binding up there, so a changed file takes effect
+//! at once.
 //!
 //! Other types of bindings are deliberately absent: each would bring the client of a database or a
 //! cloud.

@@ -68,7 +68,7 @@ fn build_message(defaults: &[(&str, String)], request: &BindingRequest) -> Resul
         return Err("priority must be a number from 1 to 5".to_owned());
     }
 
-    let builder = Message::builder()
+    let mut builder = Message::builder()
         .message_id(Some(format!(
             "<{}@{}>",
             Uuid::new_v4(),
@@ -80,15 +80,15 @@ fn build_message(defaults: &[(&str, String)], request: &BindingRequest) -> Resul
             HeaderName::new_from_ascii_str("X-Priority"),
             priority.to_owned(),
         ));
-    let builder = to
-        .into_iter()
-        .fold(builder, |builder, address| builder.to(address));
-    let builder = cc
-        .into_iter()
-        .fold(builder, |builder, address| builder.cc(address));
-    let builder = bcc
-        .into_iter()
-        .fold(builder, |builder, address| builder.bcc(address));
+    for address in to {
+        builder = builder.to(address);
+    }
+    for address in cc {
+        builder = builder.cc(address);
+    }
+    for address in bcc {
+        builder = builder.bcc(address);
+    }
 
     let MailContent { body, attachments } = parse_content(&request.unquoted_data());
     let message = if attachments.is_empty() {
@@ -105,15 +105,19 @@ fn build_message(defaults: &[(&str, String)], request: &BindingRequest) -> Resul
 
 /// Parses a JSON object with a body or attachments. Any other data becomes the body.
 fn parse_content(data: &[u8]) -> MailContent {
-    let content = serde_json::from_slice::<MailContent>(data)
-        .ok()
-        .filter(|_| data.trim_ascii().starts_with(b"{"));
-    content
-        .filter(|content| !content.body.is_empty() || !content.attachments.is_empty())
-        .unwrap_or_else(|| MailContent {
-            body: String::from_utf8_lossy(data).into_owned(),
-            attachments: Vec::new(),
-        })
+    // serde would also read a JSON array as a struct.
+    let is_object = data.trim_ascii().starts_with(b"{");
+    if is_object
+        && let Ok(content) = serde_json::from_slice::<MailContent>(data)
+        && (!content.body.is_empty() || !content.attachments.is_empty())
+    {
+        return content;
+    }
+
+    MailContent {
+        body: String::from_utf8_lossy(data).into_owned(),
+        attachments: Vec::new(),
+    }
 }
 
 fn attachment_part(

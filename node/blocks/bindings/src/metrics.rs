@@ -51,7 +51,7 @@ impl BindingMetrics {
     }
 
     /// Counts an event that began at `started_at` and has ended now. There must be a binding with
-    /// this name.
+    /// this name, so that the number of labels stays bounded.
     pub fn record_input<T, E>(&self, binding: &str, started_at: Instant, result: &Result<T, E>) {
         self.input
             .with_label_values(&[binding, &*self.namespace, success_label(result)])

@@ -1,8 +1,8 @@
 //! `bindings.smtp`: sends one mail to a server, over a connection of its own.
 //!
 //! The library `lettre` speaks the protocol. The node opens the connection and begins TLS itself.
-//! So the rules for calls that leave a node apply, and the node trusts the same authorities as for
-//! HTTPS.
+//! So the rules that keep outbound calls away from sensitive addresses (SSRF) apply, and the node
+//! trusts the same authorities as for HTTPS.
 //!
 //! Sources: RFC 5321 (SMTP), RFC 3207 (STARTTLS), RFC 8314 (port 465), RFC 4954 (AUTH).
 
@@ -81,11 +81,12 @@ async fn send_over(
     let is_local = peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback());
 
     // Many development servers offer no login, although their example configurations include one.
+    // The login is then skipped.
     let offers_auth = session
         .server_info()
         .get_auth_mechanism(DEFAULT_MECHANISMS)
         .is_some();
-    if let Some((user, password)) = server.login.as_ref().filter(|_| offers_auth) {
+    if offers_auth && let Some((user, password)) = &server.login {
         if !(is_encrypted || is_local || server.skip_tls_verify) {
             return Err(BindingFailure::refused(
                 "the mail server offers no TLS, so it does not get the password",

@@ -1,11 +1,12 @@
-//! Decides when the job of a cron binding belongs to no instance of the app any more. Pure code.
+//! Decides when the job of a cron binding is a *stray*: no instance of the app has its binding any
+//! more, so it would tick in vain for ever.
 //!
-//! A node knows only its own files. While an app is deployed, some instances have a binding and
-//! others do not. A node without it refuses the tick, and the owner tries an instance at random
-//! again. If one node has refused the same tick many times, each other instance has very probably
-//! refused it, too: the chance that it was never asked is about `2^-REFUSALS`, with any number of
-//! instances. Then the node deletes the job. If that was wrong, an instance with the binding
-//! recreates the job.
+//! A node knows only its own resource files. During a rolling update of an app, some instances have
+//! a binding and others do not. A node without it refuses the tick, and the owner tries an instance
+//! at random again. If one node has refused the same tick many times, each other instance has very
+//! probably refused it, too: the chance that it was never asked is about `2^-REFUSALS`, with any
+//! number of instances. Then the node deletes the job. If that was wrong, an instance with the
+//! binding recreates the job.
 
 use std::collections::BTreeMap;
 

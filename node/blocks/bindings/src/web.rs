@@ -56,11 +56,10 @@ pub(crate) async fn call(
 
     let (head, body) = response.into_parts();
     let metadata = response_metadata(head.status, &head.headers);
-    if !head.status.is_success()
-        && binding_request
-            .metadata_value("errorIfNot2XX")
-            .map_or(server.error_if_not_2xx, is_truthy)
-    {
+    let needs_success = binding_request
+        .metadata_value("errorIfNot2XX")
+        .map_or(server.error_if_not_2xx, is_truthy);
+    if needs_success && !head.status.is_success() {
         let status = head.status.as_u16();
         let failure = BindingFailure::failed(
             FailureKind::Http(status),
@@ -143,11 +142,14 @@ fn build_request(
                 "the request has more than {MAX_HEADERS} headers"
             )));
         }
-        let header = HeaderName::try_from(key.as_str())
-            .ok()
-            .zip(HeaderValue::try_from(text.as_str()).ok());
-        let (name, value) = header
-            .ok_or_else(|| BindingFailure::refused(format!("header {key:?} is not valid")))?;
+        let (Ok(name), Ok(value)) = (
+            HeaderName::try_from(key.as_str()),
+            HeaderValue::try_from(text.as_str()),
+        ) else {
+            return Err(BindingFailure::refused(format!(
+                "header {key:?} is not valid"
+            )));
+        };
         if !RESERVED_HEADERS.contains(&name.as_str()) {
             headers.insert(name, value);
         }
@@ -194,13 +196,11 @@ fn response_metadata(status: StatusCode, headers: &HeaderMap) -> BTreeMap<String
 }
 
 fn capitalize(word: &str) -> String {
-    let mut letters = word.chars();
-    letters
-        .next()
-        .map(|first| first.to_ascii_uppercase())
-        .into_iter()
-        .chain(letters)
-        .collect::<String>()
+    let mut word = word.to_owned();
+    if let Some(first) = word.get_mut(..1) {
+        first.make_ascii_uppercase();
+    }
+    word
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! Determines which operations the access list must allow for a request. The node of the callee
-//! checks this, where the call arrives.
+//! Determines which operations the access list (Dapr's `accessControl`) must allow for a request.
+//! The callee's node checks this when the call arrives.
 //!
-//! The list must allow every reading of the path ([`path_readings`]). If there is a list, a path
-//! with a backslash, a malformed escape or a hidden `..` is always denied.
+//! Web frameworks decode and normalize paths differently, which a caller could exploit to get past
+//! the list. So the list must allow every *reading* of the path ([`path_readings`]). If there is a
+//! list, a path with a backslash, a malformed escape or a hidden `..` is always denied.
 //!
 //! A proxied gRPC call is checked by its path alone, never by its metadata. Callers may
 //! not use the callback service through which nodes invoke apps, because the method would be hidden

@@ -1,4 +1,5 @@
-//! `InvokeService`: a unary call that invokes an app. The app may speak HTTP or gRPC.
+//! Dapr's gRPC method `InvokeService`, a unary call that invokes an app. It is converted to an HTTP
+//! request for the invoker, and the app may speak HTTP or gRPC.
 //!
 //! Invocation has no routes of its own. An HTTP request that matches no other API goes to
 //! [`ServiceInvoker::handle`], and a call of an unknown gRPC service to [`ServiceInvoker::proxy`].
@@ -36,7 +37,8 @@ pub struct CalledService {
     pub method: String,
 }
 
-/// Handles `InvokeService`, and records the called app and method in the response.
+/// Handles `InvokeService`, and records the called app and method in the response. `limit` is the
+/// maximum size of the response message, in bytes.
 pub async fn handle(
     invoker: &ServiceInvoker,
     limit: u64,

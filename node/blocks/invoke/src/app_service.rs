@@ -1,4 +1,7 @@
-//! Serves the calls that other nodes send to the app of this node.
+//! Serves the invocations that other nodes send to the app of this node.
+//!
+//! It checks that a call comes from this cluster and passes the app's access list. A refusal
+//! carries a header of its own, so that the calling node can tell it from a response of the app.
 
 use callboard_app::caller::CALLER_APP_ID;
 use callboard_http::body::Body;
@@ -30,8 +33,8 @@ impl PeerRequests for AppService {
     ) -> BoxFuture<'static, Response<tonic::body::Body>> {
         let invoker = self.invoker.clone();
         tunnel::decode_request(&mut request);
-        // Tunnels and proxied calls may stream without a limit, because the node does not hold
-        // their body.
+        // Tunnels (upgraded connections, such as websockets) and proxied gRPC calls may stream
+        // without a limit, because the node does not hold their body.
         let is_streaming = tunnel::is_tunnel(&request)
             || request.headers().contains_key(internal_headers::PROXIED);
         let limit = if is_streaming {
@@ -53,12 +56,16 @@ impl PeerRequests for AppService {
                 .uri()
                 .path_and_query()
                 .and_then(|path| path.as_str().strip_prefix(INVOKE_PATH));
-            let Some(Ok(path)) = path.filter(|_| is_admitted).map(Uri::try_from) else {
-                return refusal_response(
-                    StatusCode::MISDIRECTED_REQUEST,
-                    "the call comes from another cluster",
-                );
+            let path = match path.map(Uri::try_from) {
+                Some(Ok(path)) if is_admitted => path,
+                Some(_) | None => {
+                    return refusal_response(
+                        StatusCode::MISDIRECTED_REQUEST,
+                        "the call comes from another cluster",
+                    );
+                }
             };
+
             *request.uri_mut() = path;
             request.headers_mut().remove(CLUSTER);
             if let Some(reason) = app.denial_reason(&request) {
@@ -70,11 +77,15 @@ impl PeerRequests for AppService {
                 .as_ref()
                 .and_then(|caller| caller.to_str().ok())
                 .unwrap_or_default();
-            let tunnel_permit = tunnel::is_tunnel(&request)
-                .then(|| tunnel::admit(tunnel::TunnelEntry::Node, caller));
-            let tunnel_permit = match tunnel_permit.transpose() {
-                Ok(permit) => permit,
-                Err(error) => return refusal_response(StatusCode::BAD_GATEWAY, &error.to_string()),
+            let tunnel_permit = if tunnel::is_tunnel(&request) {
+                match tunnel::admit(tunnel::TunnelEntry::Node, caller) {
+                    Ok(permit) => Some(permit),
+                    Err(error) => {
+                        return refusal_response(StatusCode::BAD_GATEWAY, &error.to_string());
+                    }
+                }
+            } else {
+                None
             };
 
             let is_proxied = request.headers().contains_key(internal_headers::PROXIED);
@@ -122,10 +133,10 @@ fn prepare_response(response: &mut Response<Body>, is_head: bool) {
     // Only nodes may set this header, not apps.
     response.headers_mut().remove(&REFUSED);
 
-    // HTTP/2 shows where a body ends. Only the response to HEAD needs this header, as
-    // it has no body.
+    // HTTP/2 marks the end of a body itself. Only a response to HEAD keeps `Content-Length`,
+    // because it has no body to measure.
     if is_head {
-        // Apps that speak gRPC respond to HEAD with a body, too.
+        // Apps that speak gRPC respond to HEAD with a body, too, which must be dropped.
         *response.body_mut() = Body::empty();
     } else {
         response.headers_mut().remove(http::header::CONTENT_LENGTH);

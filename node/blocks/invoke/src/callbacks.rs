@@ -1,6 +1,7 @@
 //! Protects the paths of an app that only the app's own node may call. The node uses them to run
 //! turns, to deactivate actors, to run jobs, to report changes of configuration items, and to read
-//! the app's settings. Another caller could run an actor's code during one of its turns.
+//! the app's settings. Without this protection, any caller could run an actor's code during one of
+//! its turns.
 //!
 //! These paths are the same for all apps, and are closed to all callers. The routes of
 //! subscriptions and bindings are closed only to callers from outside the cluster: see
@@ -49,11 +50,12 @@ pub(super) async fn refuse_callback(
     {
         return Err(refusal(path));
     }
+    // Most paths would not be reserved even if the app hosted every actor type.
     if !is_reserved(path, |_| true) {
         return Ok(());
     }
 
-    // Boxed, because it is rare.
+    // Boxed, so that this rare wait does not enlarge the future of every call.
     let hosted = Box::pin(wait_for_hosted_types(channel, headers)).await?;
     let Some(hosted) = hosted.filter(|hosted| !hosted.types.is_empty()) else {
         return Ok(());

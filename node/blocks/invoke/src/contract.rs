@@ -1,4 +1,6 @@
-//! Lets the registry fetch the contract of this node's app, and serves it to Java Chassis 3.
+//! Lets the registry fetch the contract (the API description) of this node's app. Also serves it to
+//! clients of ServiceComb's Java Chassis 3, which ask an instance for its health and contract
+//! before they call it.
 
 use std::sync::Arc;
 
@@ -25,7 +27,8 @@ impl ServiceInvoker {
     /// Every client of the registry may see the result, so the access list treats the caller as
     /// anonymous.
     pub fn own_app_call(&self) -> OwnAppCall {
-        // The invoker holds the registry, so the registry must not hold the invoker.
+        // The invoker holds the registry, so the registry gets only a weak reference, which avoids
+        // a cycle.
         let inner = Arc::downgrade(&self.inner);
         let origin = self.origin;
 
@@ -74,7 +77,7 @@ pub(super) async fn handle_chassis_request(
         return None;
     }
 
-    // Boxed, because it is large and rare.
+    // Boxed, because the future is large and rare.
     Some(match Box::pin(registry.chassis_contracts()).await {
         Some(contracts) => json(contracts),
         None => text(StatusCode::NOT_FOUND, NO_CONTRACT),

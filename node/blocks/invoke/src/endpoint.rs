@@ -58,11 +58,10 @@ impl RequestHandler for AppEndpoint {
 impl AppEndpoint {
     async fn serve_request(&self, request: Request<Incoming>) -> Response<ServedResponse> {
         let inner = &self.invoker.inner;
-        let permits = inner
-            .client_calls
-            .try_acquire()
-            .zip(inner.client_shares.try_acquire(client_network(self.client)));
-        let Some(slot) = permits.map(|(slot, share)| slot.holding(share)) else {
+        let slot = inner.client_calls.try_acquire();
+        // Each client network has only a share of the slots, so that one cannot take them all.
+        let share = inner.client_shares.try_acquire(client_network(self.client));
+        let (Some(slot), Some(share)) = (slot, share) else {
             let full = ApiError::new(
                 ApiCode::Overloaded,
                 "too many requests in progress on this node",
@@ -72,6 +71,7 @@ impl AppEndpoint {
                 .into_response()
                 .map(ServedResponse::from);
         };
+        let slot = slot.holding(share);
 
         let (head, body) = request.into_parts();
         if let Some(refusal) = self
@@ -113,7 +113,8 @@ impl AppEndpoint {
         }
         let http_method = request.method().clone();
         let path = request.uri().path();
-        // These are closed to unauthenticated clients even if the app hosts no actors.
+        // The paths that are reserved regardless of actor types are closed to unauthenticated
+        // clients, even if the app hosts no actors.
         if is_reserved(path, |_| false) {
             return Err(call.failure(&callbacks::refusal(path)).into());
         }

@@ -3,10 +3,11 @@
 //! If the call itself contains the URL, the node uses the machine's trust store, and returns
 //! redirects to the caller.
 //!
-//! A named HTTPEndpoint has its own headers and TLS settings, and the node follows its redirects as
-//! Go's client does: 301, 302 and 303 change the method to GET; 307 and 308 repeat the request if
-//! its body is still available; credentials go neither to another host nor from HTTPS to plain
-//! HTTP. Only these calls use the forward proxies of the environment, as in Dapr.
+//! An HTTPEndpoint, a Dapr resource that gives a base URL a name, has its own headers and TLS
+//! settings, and the node follows its redirects as Go's client does: 301, 302 and 303 change the
+//! method to GET; 307 and 308 repeat the request if its body is still available; credentials go
+//! neither to another host nor from HTTPS to plain HTTP. Only these calls use the forward proxies
+//! of the environment, as in Dapr.
 //!
 //! Connections are pooled by origin and TLS settings. The number of pools is limited.
 
@@ -36,10 +37,11 @@ use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
-/// The dial timeout for instances of services. It is short because another instance can respond,
-/// but allows for one lost packet.
+/// The dial timeout for instances of services. It is short because the call can go to a different
+/// instance, but allows for one lost packet.
 const INSTANCE_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an idle connection is kept. Many servers close one after 5 seconds.
+/// How long an idle connection is kept. It is less than the 5 seconds after which many servers
+/// close one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const LIMITS: PoolLimits = PoolLimits {
     max_connections: 1_024,
@@ -80,6 +82,7 @@ pub enum Error {
 struct ConnectionOrigin {
     /// The HTTPEndpoint whose TLS settings are used. Empty if the URL comes from the call.
     endpoint: String,
+    /// A hash of the endpoint's TLS settings, so that changed settings get new connections.
     tls_digest: u64,
     https: bool,
     host: String,
@@ -201,10 +204,13 @@ impl ExternalClient {
         );
 
         let path = url.path_and_query().map_or("/", |path| path.as_str());
-        let http_proxy = pool
-            .route()
-            .absolute_form_proxy()
-            .filter(|_| !tunnel::is_tunnel(&request));
+        // A forward proxy needs the whole URL as the target. An upgraded connection (a tunnel)
+        // talks to the server itself.
+        let http_proxy = if tunnel::is_tunnel(&request) {
+            None
+        } else {
+            pool.route().absolute_form_proxy()
+        };
         let target = if http_proxy.is_some() {
             format!("http://{host}{path}")
         } else {
@@ -271,17 +277,17 @@ impl ExternalClient {
                 .trim_end_matches(']')
                 .to_owned();
             let name = ServerName::try_from(bare_host).map_err(|_| invalid())?;
-            let config = endpoint.map_or_else(
-                || Ok(tls::public()),
-                |endpoint| tls::endpoint(&endpoint.tls),
-            )?;
+            let config = match endpoint {
+                Some(endpoint) => tls::endpoint(&endpoint.tls)?,
+                None => tls::public(),
+            };
             Some(TlsTarget { config, name })
         } else {
             None
         };
 
         if pools.len() >= MAX_POOLS {
-            // Calls in flight keep their pool alive.
+            // Evicting a pool is safe, because calls in flight hold their own reference to it.
             pools.retain(|_, pool| !pool.is_unused());
             if pools.len() >= MAX_POOLS {
                 pools.clear();
@@ -328,7 +334,7 @@ pub fn join_url(base: &str, uri: &Uri) -> Result<Uri, Error> {
     let url = format!("{}{path}", base.trim_end_matches('/'));
     let parsed: Uri = url.parse().map_err(|_| Error::Url(url.clone()))?;
 
-    // The parser accepts `http:` without a host.
+    // The parser accepts `http:` without a host, so the host is checked here.
     let is_absolute =
         parsed.scheme().is_some() && parsed.host().is_some_and(|host| !host.is_empty());
     if is_absolute {

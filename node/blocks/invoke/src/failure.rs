@@ -84,7 +84,8 @@ impl InClusterError {
             InClusterError::App(error) if error.class() == ErrorClass::Busy => {
                 StatusCode::MISDIRECTED_REQUEST
             }
-            // Another instance would refuse the request, too, or the app may have seen it.
+            // The call must not move on to a different instance: that would refuse it too, or this
+            // app may already have seen it.
             InClusterError::App(_)
             | InClusterError::Node(_)
             | InClusterError::Service(_)

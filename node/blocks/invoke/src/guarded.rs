@@ -1,12 +1,14 @@
-//! Invocations and proxied gRPC calls under resiliency policies, which may retry them.
+//! Runs invocations and proxied gRPC calls under Dapr's resiliency policies: timeouts, retries and
+//! circuit breakers.
 //!
 //! A request can be sent again only if its whole body is available. If a retry policy applies and
 //! the length is known, the node reads the body first. All other requests stream through and are
 //! sent once. A circuit breaker counts both.
 //!
-//! A proxied gRPC call has one message, unless its metadata says `dapr-stream: true`. The call
-//! counts as successful when the first data of its response arrives; the rest streams. For calls
-//! that stream, the policies see only the beginning.
+//! A proxied gRPC call is assumed to have one message, unless its metadata says
+//! `dapr-stream: true`. The call counts as successful when the first data of its response arrives;
+//! the rest streams. For calls that stream, the policies apply only until the response headers
+//! arrive.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -67,8 +69,8 @@ impl AttemptSource {
 
 /// Returns the executor for a target, if it has one, and the retry policy for looking it up.
 ///
-/// If a resource names the target, the user's policy decides how often to try. Each attempt then
-/// looks the target up once, and does not wait for an app that is starting.
+/// If a Resiliency resource names the target, the user's policy decides how often to try. Each
+/// attempt then looks the target up once, and does not wait for an app that is starting.
 fn policies_for<'a>(
     resources: &'a Resources,
     invocation: &mut InvokeRequest<'_>,
@@ -141,7 +143,8 @@ impl ServiceInvoker {
         executor.run(&key, &mut call).await.map_err(ApiError::from)
     }
 
-    /// Proxies a gRPC call like [`ServiceInvoker::find_and_proxy`], under the policies for the target.
+    /// Proxies a gRPC call like [`ServiceInvoker::find_and_proxy`], under the policies for the
+    /// target.
     pub(super) async fn pass_guarded(
         &self,
         resources: &Resources,
@@ -439,12 +442,15 @@ async fn read_single_message(mut body: Body, limit: u64) -> Result<Bytes, GrpcSt
         }
 
         let next_chunk = body.next_chunk_paced(&mut pace);
-        // A client that streams does not end its request after the first message.
-        let next = match frame_len == Some(buffer.len()) {
-            true => tokio::time::timeout(END_OF_STREAM_TIMEOUT, next_chunk)
+        // A client that streams does not end its request after the first message, so the wait for
+        // the end is limited.
+        let is_message_complete = frame_len == Some(buffer.len());
+        let next = if is_message_complete {
+            tokio::time::timeout(END_OF_STREAM_TIMEOUT, next_chunk)
                 .await
-                .map_err(|_elapsed| streaming_error())?,
-            false => next_chunk.await,
+                .map_err(|_elapsed| streaming_error())?
+        } else {
+            next_chunk.await
         };
         match next.map_err(frame::Error::from)? {
             Some(chunk) => buffer.extend_from_slice(&chunk),

@@ -1,4 +1,4 @@
-//! The headers that the node adds to an invocation and to its response. Pure code.
+//! The headers that the node adds to an invocation and to its response.
 //!
 //! Those that name caller and callee replace the caller's values, so that it cannot forge them.
 //! [`callboard_app::header_filter`] drops the headers that must not be passed on.
@@ -79,16 +79,16 @@ pub(crate) fn set_parties(headers: &mut HeaderMap, parties: &CallParties) {
 /// Filters the headers of the response to a request with this method. A response to HEAD keeps its
 /// length, because it has no body.
 pub(crate) fn filter_response_for(method: &Method, headers: &mut HeaderMap) {
-    let length = headers
-        .remove(CONTENT_LENGTH)
-        .filter(|_| *method == Method::HEAD);
+    let length = headers.remove(CONTENT_LENGTH);
     filter_response(headers);
-    if let Some(length) = length {
+    if *method == Method::HEAD
+        && let Some(length) = length
+    {
         headers.insert(CONTENT_LENGTH, length);
     }
 }
 
-/// Whether the caller requests a stream of events.
+/// Whether the caller requests a stream of server-sent events.
 pub fn wants_events(headers: &HeaderMap) -> bool {
     headers.get(ACCEPT).is_some_and(|accept| {
         accept

@@ -74,7 +74,7 @@ pub(crate) fn remove_claims(headers: &mut HeaderMap) {
     }
 }
 
-/// Removes the headers of this module, before the request goes to the app.
+/// Removes the trust domain before the request goes to the app, since only nodes use it.
 pub(crate) fn remove_trust_domain(headers: &mut HeaderMap) {
     headers.remove(TRUST_DOMAIN);
 }

@@ -1,5 +1,8 @@
 //! Runs an invocation: parses the request, finds the callee, sends the request, and fails over to
 //! another instance if the first has not read it.
+//!
+//! The callee is this node's app, the app of another node, a service of the registry, or a URL
+//! outside the cluster.
 
 use std::sync::{Arc, OnceLock};
 
@@ -77,7 +80,8 @@ pub(crate) struct ServiceInvokerInner {
 
 impl ServiceInvoker {
     /// Starts an invoker for this node's app. It reaches only that app and URLs, until
-    /// [`connect`](Self::connect_remote_apps) and [`connect_services`](Self::connect_services) are called.
+    /// [`connect`](Self::connect_remote_apps) and [`connect_services`](Self::connect_services) are
+    /// called.
     pub fn start(
         config: &Config,
         app: AppChannel,
@@ -138,13 +142,13 @@ impl ServiceInvoker {
     /// Connects the invoker with the services of the registry, as the node's app and as its ingress
     /// see them.
     pub fn connect_services(&self, services: [ServiceDirectory; 2]) {
-        // The node does this once, when it starts.
+        // This cannot fail, because the node calls it only once, at its start.
         let _ = self.inner.resolver.services.set(services);
     }
 
     /// Connects the invoker with the apps of other nodes.
     pub fn connect_remote_apps(&self, remote: RemoteApps) {
-        // The node does this once, when it starts.
+        // This cannot fail, because the node calls it only once, at its start.
         let _ = self.inner.resolver.remote.set(remote);
     }
 
@@ -153,8 +157,8 @@ impl ServiceInvoker {
         &self.inner.local.metrics
     }
 
-    /// The calls of the API in progress. Calls of actors count here, too, because they have the
-    /// same limit.
+    /// The limiter of the API's calls in progress, in which each target has a share. Calls of
+    /// actors count here, too, because they have the same limit.
     pub fn calls(&self) -> &Arc<CallShares> {
         &self.inner.calls
     }
@@ -180,18 +184,17 @@ impl ServiceInvoker {
                     Err(overloaded) => return overloaded.into_response(),
                 };
 
-                let upgrade =
-                    tunnel::is_requested(&request).then(|| hyper::upgrade::on(&mut request));
-                let begin = |upgrade| {
-                    ClientTunnel::begin(&mut request, TunnelEntry::Api, &target)
-                        .map(|websocket| (websocket, upgrade))
-                };
-                let websocket = match upgrade.map(begin).transpose() {
-                    Ok(websocket) => websocket,
-                    Err(error) => {
-                        return ApiError::new(ApiCode::Overloaded, error.to_string())
-                            .into_response();
+                let websocket = if tunnel::is_requested(&request) {
+                    let upgrade = hyper::upgrade::on(&mut request);
+                    match ClientTunnel::begin(&mut request, TunnelEntry::Api, &target) {
+                        Ok(websocket) => Some((websocket, upgrade)),
+                        Err(error) => {
+                            return ApiError::new(ApiCode::Overloaded, error.to_string())
+                                .into_response();
+                        }
                     }
+                } else {
+                    None
                 };
 
                 match self
@@ -256,20 +259,26 @@ impl ServiceInvoker {
         filter_request(request.headers_mut());
         let http_method = request.method().clone();
 
-        // Resiliency policies do not apply to websockets.
-        let policies = Some(ResourcePart::Resiliency).filter(|_| !tunnel::is_tunnel(&request));
         let watch = self.measure_call(target, &method.path, request.headers());
-        let result =
-            match policies.and_then(|part| self.inner.resolver.resources.current_with(part)) {
-                None => self
-                    .send(&call, Some(&DEFAULT_LOOKUP_RETRY), request)
-                    .await
-                    .map_err(ApiError::from),
-                Some(resources) => Box::pin(self.send_guarded(&resources, call, request)).await,
-            };
+        // Resiliency policies do not apply to websockets.
+        let resiliency = if tunnel::is_tunnel(&request) {
+            None
+        } else {
+            self.inner
+                .resolver
+                .resources
+                .current_with(ResourcePart::Resiliency)
+        };
+        let result = match resiliency {
+            None => self
+                .send(&call, Some(&DEFAULT_LOOKUP_RETRY), request)
+                .await
+                .map_err(ApiError::from),
+            Some(resources) => Box::pin(self.send_guarded(&resources, call, request)).await,
+        };
 
-        // The error message contains the target, so only the code is recorded if that may hold a
-        // secret.
+        // The error message contains the target, so only the code is recorded if the target may
+        // hold a secret.
         let has_secret = redact_target(target) != target;
         watch.end(response_status(&result).map_err(|error| {
             if has_secret {
@@ -310,8 +319,8 @@ impl ServiceInvoker {
         Ok(())
     }
 
-    /// Finds the callee and sends it the request once. `lookup_retry` applies only to a request
-    /// whose length is known.
+    /// Finds the callee and sends it the request once. `lookup_retry`, the policy for repeating a
+    /// failed lookup, applies only to a request whose length is known.
     pub(crate) fn send<'a>(
         &'a self,
         call: &'a InvokeRequest<'_>,
@@ -319,7 +328,8 @@ impl ServiceInvoker {
         mut request: Request<Body>,
     ) -> BoxFuture<'a, Result<Response<Body>, CallFailure>> {
         Box::pin(async move {
-            let lookup_retry = lookup_retry.filter(|_| request.body().known_length().is_some());
+            let has_known_length = request.body().known_length().is_some();
+            let lookup_retry = if has_known_length { lookup_retry } else { None };
             let destination = self.search(call).find(lookup_retry).await?;
 
             if let CalleeLocation::Local | CalleeLocation::Node(_) = destination {
@@ -484,11 +494,14 @@ impl ServiceInvoker {
         mut instance: CalledInstance,
         request: Request<Body>,
     ) -> Result<Response<Body>, CallFailure> {
-        // While the caller still sends its body, the instance may not be the reason for a late
-        // response.
-        let deadline = call
-            .deadline
-            .filter(|_| request.body().length_in_memory().is_some());
+        // Missing the deadline counts against the instance only if the whole body is in memory.
+        // While the caller still sends its body, the caller may be the reason for a late response.
+        let is_body_in_memory = request.body().length_in_memory().is_some();
+        let deadline = if is_body_in_memory {
+            call.deadline
+        } else {
+            None
+        };
         let mut request = RepeatableRequest::new(request, lookup_retry);
 
         loop {
@@ -512,7 +525,8 @@ impl ServiceInvoker {
                 send_error,
                 SendError::NotSent(_) | SendError::Busy(_) | SendError::Dial(_)
             );
-            if !request.prepare_retry(is_unread, matches!(send_error, SendError::Lost(_))) {
+            let is_lost = matches!(send_error, SendError::Lost(_));
+            if !request.prepare_retry(is_unread, is_lost) {
                 return Err(call.external_failure(&error));
             }
 
@@ -547,6 +561,7 @@ impl ServiceInvoker {
             CallOrigin::Ingress => INGRESS_APP,
         };
         let redacted = redact_target(target);
+        // The path of a URL may contain a secret, too.
         let method = if redacted == target { method } else { "" };
         local.channel.stats().invocation(
             (local.namespace.as_str(), caller),

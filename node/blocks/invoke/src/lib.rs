@@ -1,5 +1,5 @@
-//! Service invocation: a request names an app or a URL, and gets its response unchanged.
-//! [`ServiceInvoker`] is the entry point.
+//! Service invocation: a request names an app or a URL, and the caller gets that callee's response
+//! unchanged. [`ServiceInvoker`] is the entry point.
 //!
 //! ```text
 //!   api          converts Dapr's gRPC method `InvokeService` to a request for the invoker

@@ -1,5 +1,8 @@
 //! This node's own app as a callee. Every call that ends at it passes here: from the app itself,
 //! from the ingress, from other nodes, and from clients that found it in the registry.
+//!
+//! It applies the app's access list and middleware pipeline, and refuses calls of *callbacks*, the
+//! paths that only the app's own node may call (`callbacks.rs`).
 
 use std::sync::Arc;
 
@@ -106,7 +109,7 @@ impl LocalApp {
             return Err(InClusterError::NoApp);
         }
         if request.body().is_declared_too_large() {
-            // Otherwise the app would get the first part of it.
+            // Refuse it up front, or the app would get the first part of the body.
             request.body_mut().discard().await;
             return Err(AppError::Invalid(BodyError::TooLarge.to_string()).into());
         }
@@ -147,25 +150,22 @@ impl LocalApp {
         let method = method.trim_matches('/');
 
         let allows = |operation: CalledOperation<'_>| list.allows(caller.as_ref(), operation);
-        let is_allowed = match self.speaks_grpc {
-            true => {
-                (!is_proxied || access::is_app_grpc_method(path))
-                    && access::allows_grpc(method, allows)
-            }
-            false => {
-                let verb = request.method().as_str();
-                let alternative_verbs = other_verbs(
-                    verb,
-                    request.headers(),
-                    request.uri().query().unwrap_or_default(),
-                );
-                alternative_verbs.len() <= MAX_OTHER_VERBS
-                    && alternative_verbs
-                        .iter()
-                        .map(String::as_str)
-                        .chain([verb])
-                        .all(|verb| access::allows_http(verb, path, allows))
-            }
+        let is_allowed = if self.speaks_grpc {
+            (!is_proxied || access::is_app_grpc_method(path)) && access::allows_grpc(method, allows)
+        } else {
+            let verb = request.method().as_str();
+            // A framework may let a header or the query override the verb, so all must be allowed.
+            let alternative_verbs = other_verbs(
+                verb,
+                request.headers(),
+                request.uri().query().unwrap_or_default(),
+            );
+            alternative_verbs.len() <= MAX_OTHER_VERBS
+                && alternative_verbs
+                    .iter()
+                    .map(String::as_str)
+                    .chain([verb])
+                    .all(|verb| access::allows_http(verb, path, allows))
         };
 
         self.metrics.record_decision(
@@ -192,8 +192,9 @@ impl LocalApp {
 
     /// Whether the caller is another instance of this app.
     fn is_itself(&self, caller: &CallerIdentity, trust_domain: &str) -> bool {
-        (&*caller.app_id, &*caller.namespace, &*caller.trust_domain)
-            == (&*self.app_id, &*self.namespace, trust_domain)
+        caller.app_id == self.app_id
+            && caller.namespace == self.namespace
+            && caller.trust_domain == trust_domain
     }
 
     /// Writes the headers for another node: caller, callee and trust domain. The callee is named
@@ -238,8 +239,8 @@ impl LocalApp {
         }
     }
 
-    /// Begins the app's pipeline, and then refuses callbacks: an alias of the pipeline may change
-    /// the path.
+    /// Begins the app's middleware pipeline, and only then refuses callbacks, because a route alias
+    /// in the pipeline may change the path.
     async fn admit(
         &self,
         mut request: Request<Body>,
@@ -289,7 +290,8 @@ impl LocalApp {
         &self,
         request: Request<Body>,
     ) -> Result<Response<Body>, InClusterError> {
-        // An app that speaks h2c gets such calls, too.
+        // An HTTP app that speaks h2c gets such calls, too, so its pipeline and callbacks must be
+        // considered.
         let (run, mut request) = self.admit(request).await?;
         let span = self.start_span(&mut request, str::to_owned);
         let watch = self.channel.stats().app_invocation(

@@ -36,8 +36,9 @@ pub struct InvocationMetrics {
     requests_received: IntCounterVec,
     responses_sent: IntCounterVec,
     access: AccessDecisions,
+    /// Limits the number of distinct app ids in labels, and thus of time series.
     apps: BoundedLabel,
-    /// Namespaces and trust domains.
+    /// The same limit for namespaces and trust domains.
     origins: BoundedLabel,
 }
 
@@ -128,8 +129,8 @@ impl InvocationMetrics {
         metrics.register(Ok(self.latency.clone()));
     }
 
-    /// Records an access control decision. `has_own_policy` says whether the caller has a policy of its
-    /// own.
+    /// Records an access control decision. Without `has_own_policy`, the default action has
+    /// decided.
     pub fn record_decision(
         &self,
         caller: Option<&CallerIdentity>,
@@ -199,8 +200,8 @@ impl InvocationMetrics {
             .inc();
     }
 
-    /// Returns the label for an app id. The id counts as confirmed, because a call to an invented
-    /// one finds no node.
+    /// Returns the label for an app id. The id counts as confirmed, because a call to a made-up id
+    /// finds no node, and so is never recorded.
     fn app_label<'a>(&self, app_id: &'a str) -> Cow<'a, str> {
         self.apps
             .bound(Cow::Borrowed(app_id), LabelEvidence::Confirmed)

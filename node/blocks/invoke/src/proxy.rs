@@ -102,12 +102,8 @@ impl ServiceInvoker {
         request: Request<Body>,
     ) -> Result<Response<Body>, ProxyFailure> {
         let target = invocation.target;
-        match self
-            .search(invocation)
-            .find(lookup_retry)
-            .await
-            .map_err(not_found)?
-        {
+        let location = self.search(invocation).find(lookup_retry).await;
+        match location.map_err(not_found)? {
             CalleeLocation::Local => self
                 .local_app()
                 .proxy_grpc(request)

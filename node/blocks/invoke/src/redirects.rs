@@ -1,5 +1,6 @@
-//! Removes the address of a callee from its redirects, for the ingress. Only the node that calls it
-//! knows that address.
+//! Removes the address of a callee from its redirects, because a client of the ingress could not
+//! reach that address. This happens in the node that calls the callee, since only it knows the
+//! address.
 
 use callboard_util::parse::location::{
     is_absolute_path, on_same_host, strip_origin, strip_segments,
@@ -14,9 +15,9 @@ pub fn remove_address(response_headers: &mut HeaderMap, callee: &str) {
     let location = response_headers
         .get(LOCATION)
         .and_then(|value| std::str::from_utf8(value.as_bytes()).ok());
-    if let Some(Ok(path)) = location
-        .and_then(|location| to_caller_path(location, callee))
-        .map(HeaderValue::try_from)
+    if let Some(location) = location
+        && let Some(path) = to_caller_path(location, callee)
+        && let Ok(path) = HeaderValue::try_from(path)
     {
         response_headers.insert(LOCATION, path);
     }

@@ -2,14 +2,15 @@
 //!
 //! Each call is an HTTP/2 request to the peer port of the instance's node, and streams in both
 //! directions. That node passes it to its app. All calls to a node share its connections. If its
-//! port cannot be reached, they use tunnels, as the links do.
+//! port cannot be reached, they use a tunnel, as the links between nodes do (see `PeerReach`).
 //!
 //! The header `callboard-hash-key` selects the instance by consistent hashing, so that calls with
 //! the same key go to the same instance. Without it, this node's own app is preferred, then the
 //! less loaded of two instances chosen at random (Michael Mitzenmacher, "The Power of Two Choices
 //! in Randomized Load Balancing", 2001).
 //!
-//! Instances that are not ready take part only while no ready one serves.
+//! Instances that are not ready are chosen only while no ready one serves. A node that has refused
+//! or lost a call is *ejected*: calls avoid it for a while.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -190,7 +191,7 @@ impl RemoteApps {
 
     /// Whether a node of this app is stopping gracefully, or has just stopped and may restart.
     ///
-    /// A stop is only noticed during this call, so a waiting caller must poll.
+    /// A stop is only noticed by a call of this function, so a waiting caller must poll.
     pub(crate) fn awaits_restart(&self, namespace: &str, app_id: &str) -> bool {
         let view = self.view.borrow().clone();
         let name = (namespace.to_owned(), app_id.to_owned());
@@ -232,8 +233,8 @@ impl RemoteApps {
         node: &NodeConnection,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, SendError> {
-        // The ingress has named its client. An app that reads the last value must not take that
-        // client for a node.
+        // The ingress has already named its client in these headers. If this machine were appended,
+        // an app that reads the last value would take an outside client for a node.
         if request.headers().get(CALLER_APP_ID) != Some(&identity::INGRESS) {
             append_forwarded(request.headers_mut(), &self.machine);
         }
@@ -353,7 +354,8 @@ impl RemoteApps {
             outlier: OutlierDetector::default(),
         });
 
-        // A node without data has a new id at each start, so the former ones would add up.
+        // Forget nodes that are gone. A node without data has a new id at each start, so their
+        // entries would pile up.
         nodes.retain(|cached, _| !self.directory.addresses(*cached).is_empty());
         nodes.insert(node, connection.clone());
         Some(connection)
@@ -396,7 +398,7 @@ impl NodeConnection {
             .inspect_err(|_| self.eject())
     }
 
-    /// Lets calls avoid the node for a while.
+    /// Makes calls avoid the node for a while.
     pub fn eject(&self) {
         self.outlier.eject(&CALLEE_EJECTION, clock::monotonic());
     }

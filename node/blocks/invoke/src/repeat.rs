@@ -24,6 +24,7 @@ pub(super) struct RepeatableRequest {
     head: Parts,
     body: RepeatableBody,
     retries_left: usize,
+    /// Whether the one retry is left that a request gets although an instance may have read it.
     may_retry_lost: bool,
 }
 
@@ -74,7 +75,14 @@ impl RepeatableRequest {
     /// `is_unread` means that the last instance has not read the request, `is_lost` that it may
     /// have.
     pub fn prepare_retry(&mut self, is_unread: bool, is_lost: bool) -> bool {
-        let may_repeat = is_unread || (is_lost && std::mem::take(&mut self.may_retry_lost));
+        let may_repeat = if is_unread {
+            true
+        } else if is_lost {
+            // This uses up the only retry of a lost request.
+            std::mem::take(&mut self.may_retry_lost)
+        } else {
+            false
+        };
         if !may_repeat || self.retries_left == 0 {
             return false;
         }

@@ -4,8 +4,8 @@
 //! next one gets this part again, and then the rest of the stream. If more than the limit was read,
 //! there is no next attempt.
 //!
-//! A part is copied, because a frame of a few bytes can keep a whole buffer of its connection in
-//! memory. Bodies that come in one frame are not.
+//! Frames are copied rather than shared, because a frame of a few bytes can keep a whole buffer of
+//! its connection in memory. Only a body that comes in one frame is shared.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -41,6 +41,7 @@ struct BodyReplayBuffer {
     trailers: Option<HeaderMap>,
     /// The maximum number of bytes to buffer.
     limit: usize,
+    /// Counts the copy against the node's memory limit for bodies.
     memory: Arc<HeldMemory>,
 }
 
@@ -86,8 +87,8 @@ impl ReplayableBody {
         }
     }
 
-    /// Begins the next attempt, if it can have the whole body. The body of the last attempt then
-    /// ends with an error.
+    /// Begins the next attempt, if it can have the whole body. The body of the previous attempt
+    /// then ends with an error.
     pub(super) fn rewind(&self) -> bool {
         let reader = {
             let mut stream = self.0.lock();
@@ -98,7 +99,8 @@ impl ReplayableBody {
             stream.reader.take()
         };
 
-        // The last attempt may wait for a frame that only the next one gets.
+        // The previous attempt may be waiting for a frame that only the next one will get. Wake it,
+        // so that it ends.
         if let Some(reader) = reader {
             reader.wake();
         }
@@ -118,7 +120,7 @@ impl SharedStream {
         let next = Pin::new(&mut self.rest).poll_frame(cx);
         match &next {
             Poll::Ready(Some(Ok(frame))) => self.buffer_frame(frame),
-            // The rest is lost.
+            // The rest of the body is lost, so no further attempt could send all of it.
             Poll::Ready(Some(Err(_))) => self.buffer = None,
             Poll::Ready(None) => {}
             Poll::Pending => self.reader = self.buffer.is_some().then(|| cx.waker().clone()),

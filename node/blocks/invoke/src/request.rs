@@ -29,7 +29,8 @@ pub struct InvokeRequest<'a> {
     pub start_timeout: StartTimeout,
     /// The deadline that the user's policy sets for this attempt.
     pub deadline: Option<tokio::time::Instant>,
-    /// Whether a route of the ingress has opened this method, although it may be a callback.
+    /// Whether a route of the ingress explicitly allows this method, even if it is a callback,
+    /// which otherwise only the app's own node may call.
     pub is_callback_opened: bool,
 }
 

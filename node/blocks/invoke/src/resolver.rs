@@ -1,4 +1,7 @@
-//! Finds the callee of an invocation: an app of a node, a service of the registry, or a URL.
+//! Finds the callee of an invocation, in one lookup without waiting.
+//!
+//! A target is tried as the name of an HTTPEndpoint resource, then as a URL, as an app of a node,
+//! and last as a service of the registry.
 
 use std::sync::{Arc, OnceLock};
 
@@ -125,7 +128,7 @@ impl AppResolver {
     /// Finds an instance of an app, falling back to another namespace on this machine.
     ///
     /// As in Dapr, apps on one machine may omit the namespace. The ingress may not, or a route
-    /// could publish an app of another namespace. If names have owners, apps may not either, or an
+    /// could publish an app of another namespace. With `--name-owners`, apps may not either, or an
     /// app of another namespace would get the calls for a stopped app with the same id.
     fn resolve_app(
         &self,
@@ -136,7 +139,9 @@ impl AppResolver {
         let hash_key = call.hash_key.as_ref();
         let found = self.choose_instance(name, remote, hash_key);
 
-        if let (Err(ResolveError::Unknown), None, Some(remote)) = (&found, name.namespace, remote)
+        if matches!(found, Err(ResolveError::Unknown))
+            && name.namespace.is_none()
+            && let Some(remote) = remote
             && call.origin == CallOrigin::App
             && !self
                 .services(call.origin)

@@ -1,4 +1,5 @@
-//! The search for a callee that can be reached: lookups, and the waits between them.
+//! Searches for a reachable callee of an invocation, by repeating the resolver's lookup and waiting
+//! in between.
 //!
 //! If the callee cannot be reached, the search takes another instance. If there is none, or the
 //! callee is not found, it retries the lookup according to a retry policy. Without a policy it
@@ -52,6 +53,7 @@ impl<'a> CalleeSearch<'a> {
         let mut attempts =
             lookup_retry.map(|lookup_retry| RetryAttempts::new(lookup_retry, clock::monotonic()));
         let mut skips_left = MAX_SKIPPED;
+        // With a policy, its backoff takes the place of the single wait for gossip.
         let mut has_waited = lookup_retry.is_some();
 
         loop {
@@ -60,7 +62,7 @@ impl<'a> CalleeSearch<'a> {
             let unloaded_services = self.services().filter(|services| !services.is_loaded());
             let mut resolved = self.lookup();
             if self.should_wait_for_start(&resolved) {
-                // Boxed, because it is rare.
+                // Boxed, so that this rare wait does not enlarge the future of every call.
                 resolved = Box::pin(self.wait_for_start()).await?;
             }
 
@@ -82,14 +84,15 @@ impl<'a> CalleeSearch<'a> {
                 }
                 Ok(destination) => return Ok(destination),
                 Err(ResolveError::Refused) => return Err(self.access_denied()),
-                // Only a service can have this name.
+                // Only a service can have this name. If lookups may be retried, the call waits for
+                // the registry's rows.
                 Err(ResolveError::Invalid(reason)) => {
                     let reason = match lookup_retry.and(unloaded_services) {
                         Some(services) if services.wait_until_loaded().await => continue,
                         Some(_) => "this node has not received the registry's rows yet".to_owned(),
                         None => reason,
                     };
-                    // It may be registered later, so the user's policy may try again.
+                    // The service may be registered later, so the user's policy may try again.
                     return Err(self.unsent_failure(reason));
                 }
                 Err(ResolveError::Down) => {
@@ -172,8 +175,8 @@ impl<'a> CalleeSearch<'a> {
             // restart.
             let waited = clock::monotonic().saturating_since(started_at);
             if matches!(resolved, Err(ResolveError::Restarting)) {
-                // If this node stops, too, the other one may wait for a handler that needs this
-                // call.
+                // If this node is stopping too, the wait is shorter: the other node's drain may be
+                // waiting for a handler that needs this call.
                 let max_wait = if self.resolver.app.is_draining() {
                     restart.min(start * 2)
                 } else {
@@ -188,14 +191,18 @@ impl<'a> CalleeSearch<'a> {
             tokio::select! {
                 _ = local_app.changed() => {}
                 () = changed(&mut views) => {}
-                // The view does not change while a node drains, or when its restart is no longer
-                // awaited.
+                // Poll as well, because the view does not change while a node drains, or when its
+                // restart is no longer awaited.
                 () = tokio::time::sleep(GOSSIP_DELAY.min(timeout - waited)) => {}
             }
         };
 
         let is_local = matches!(resolved, Ok(CalleeLocation::Local));
-        let local_cause = self.resolver.app.unavailable_reason().filter(|_| is_local);
+        let local_cause = if is_local {
+            self.resolver.app.unavailable_reason()
+        } else {
+            None
+        };
         let cause = local_cause.unwrap_or_else(|| match (&resolved, self.call.target) {
             (Err(ResolveError::Restarting), app) => {
                 format!("the node of app {app} stops, and has not started again")

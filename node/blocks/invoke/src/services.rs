@@ -1,7 +1,8 @@
-//! Services of the registry that no node serves: their instances are called at their own endpoints.
+//! Chooses and calls instances of registry services that have no sidecar, at their own endpoints.
 //!
 //! A call goes to the instance with the fewest calls in flight. An instance that could not be
-//! reached, or that has failed several times in a row, is ejected for a while, if there are others.
+//! reached, or that has failed several times in a row, is *ejected*: calls avoid it for a while, if
+//! there are others.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -39,7 +40,7 @@ struct ServiceInstance {
 /// The instance that was chosen for a call.
 ///
 /// The call counts as in flight until this is dropped, including while the node connects. Otherwise
-/// all calls would go to an unresponsive instance.
+/// an unresponsive instance would look idle, and attract all calls.
 pub(crate) struct CalledInstance(Arc<ServiceInstance>);
 
 impl CalledInstance {
@@ -91,7 +92,7 @@ impl CalledInstance {
 
         match &result {
             Ok(response) => self.record_response(response.status()),
-            // The instance is not the reason if the caller's body has failed, or this node calls it
+            // The instance is not to blame if the caller's body has failed, or this node calls it
             // too often.
             Err(external::Error::Send(SendError::Body(_) | SendError::Busy(_))) => {}
             Err(external::Error::Send(_)) => self.eject(),
@@ -152,6 +153,7 @@ pub(crate) enum FoundService {
     Unknown,
     /// The service is served only by nodes.
     ServedByNodes,
+    /// The access rules of the service do not admit the caller.
     Refused,
     /// The service exists, and no instance of it is up.
     Down,

@@ -1,4 +1,4 @@
-//! Finds the callee and the method in the raw path and the headers of a request. Pure code.
+//! Finds the callee and the method in the raw path and the headers of an HTTP invocation.
 //!
 //! A request names its callee in one of three ways, checked in this order: the header
 //! `dapr-app-id`, Basic credentials of the user `dapr-app-id`, or the path
@@ -112,10 +112,10 @@ fn find_in_path(path: &str) -> Result<RequestedTarget, UnescapeError> {
     let rest = rest.trim_start_matches('/');
     let (target, method) = match rest.split_once("/method/") {
         Some((target, method)) => (target, Some(method)),
-        None => (
-            rest.strip_suffix("/method").unwrap_or(rest),
-            rest.ends_with("/method").then_some(""),
-        ),
+        None => match rest.strip_suffix("/method") {
+            Some(target) => (target, Some("")),
+            None => (rest, None),
+        },
     };
     let target = path_unescape(target.trim_end_matches('/'))?.into_owned();
     if target.is_empty() {

@@ -1,5 +1,5 @@
-//! Applies a deadline to the body of a response, because the timeout of an attempt covers the whole
-//! response.
+//! Applies a deadline to the body of a response, because the timeout of a resiliency policy covers
+//! the whole response.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

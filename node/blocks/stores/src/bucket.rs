@@ -1,4 +1,6 @@
-//! Maps a state, configuration or lock store to its buckets in the built-in store.
+//! Maps a state, configuration or lock store to its buckets in the built-in store. A bucket is the
+//! set of keys with the same store, key prefix and partition key, and is stored like the state of
+//! one actor.
 
 use callboard_actors::Actors;
 use callboard_resources::StateComponent;

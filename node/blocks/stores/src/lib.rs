@@ -3,7 +3,7 @@
 //! This crate has no storage of its own. Values, locks and configuration items are rows of the
 //! built-in store, which it reads and writes through the actor runtime. Secrets come from the
 //! stores of `callboard-resources`. Each request looks up its Component there, so a changed file
-//! needs no further step.
+//! takes effect at once.
 //!
 //! ```text
 //!   state          keys and values, transactions, and the outbox

@@ -1,4 +1,7 @@
 //! Dapr's distributed locks, with two additions: fencing tokens, and prolonging a lock.
+//!
+//! `route` matches requests, `http` and `grpc` decode them, and `operations` does the work with the
+//! parts in `context`.
 
 mod context;
 mod grpc;

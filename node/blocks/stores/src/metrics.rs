@@ -71,7 +71,7 @@ impl ComponentCalls {
     }
 
     /// Counts an operation that began at `started_at` and has ended now. There must be a component
-    /// with this name.
+    /// with this name, or requests could create any number of labels.
     pub(crate) fn record<T, E>(
         &self,
         kind: ComponentKind,

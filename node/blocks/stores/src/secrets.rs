@@ -1,4 +1,7 @@
 //! Dapr's secrets API: an app reads the secrets that its Configuration allows.
+//!
+//! `route` matches requests, `http` and `grpc` decode them, and `operations` does the work with the
+//! parts in `context`.
 
 mod context;
 mod grpc;

@@ -1,4 +1,8 @@
 //! Dapr's state API: keys and values that belong to no actor, with etags, TTLs and transactions.
+//!
+//! `route` matches requests, `http` and `grpc` decode them, and `operations` does the work with the
+//! parts in `context`. `layouts` remembers whether the `partitionBy` setting of a store fits the
+//! values that it already has.
 
 mod context;
 mod grpc;

@@ -1,4 +1,5 @@
-//! Unary calls of stores. Their spans have Dapr's tags for the store that the request names.
+//! Handles unary gRPC calls of state and secret stores, and gives their spans Dapr's tags for the
+//! store that the request names.
 
 use std::future::Future;
 

@@ -1,5 +1,5 @@
-//! Responses that describe an app: its Components, its subscriptions, and the values in its state
-//! stores.
+//! Responses of the cluster API that describe an app: its Components, its subscriptions, and the
+//! values in its state stores.
 //!
 //! No response has a setting of a Component or the metadata of a subscription, because these may be
 //! secrets.

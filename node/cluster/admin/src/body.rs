@@ -1,4 +1,5 @@
-//! The formats of bodies, and the body of an error.
+//! The formats in which the cluster API encodes bodies, and the body of an error. Each route names
+//! its formats as types, so the client and the node cannot disagree.
 
 use std::marker::PhantomData;
 
@@ -43,7 +44,7 @@ pub trait BodyFormat {
     ///
     /// # Errors
     ///
-    /// The body has another format.
+    /// The body has a different format.
     fn decode(body: Bytes) -> Result<Self::Value, InvalidBody>;
 }
 
@@ -123,7 +124,8 @@ impl<T: Serialize + DeserializeOwned> BodyFormat for Json<T> {
     type Value = T;
 
     fn encode(value: T) -> Result<Bytes, InvalidBody> {
-        Ok(RawJson::from_value(&value)?.0)
+        let RawJson(bytes) = RawJson::from_value(&value)?;
+        Ok(bytes)
     }
 
     fn decode(body: Bytes) -> Result<T, InvalidBody> {
@@ -167,8 +169,8 @@ pub struct JsonLike<T>(PhantomData<T>);
 impl<T> BodyFormat for JsonLike<T> {
     type Value = RawJson;
 
-    fn encode(value: RawJson) -> Result<Bytes, InvalidBody> {
-        Ok(value.0)
+    fn encode(RawJson(bytes): RawJson) -> Result<Bytes, InvalidBody> {
+        Ok(bytes)
     }
 
     fn decode(body: Bytes) -> Result<RawJson, InvalidBody> {

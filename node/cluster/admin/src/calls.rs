@@ -1,5 +1,5 @@
-//! Responses that describe current activity: turns, the calls that wait for them, deadlocks, and
-//! active actors.
+//! Responses of the cluster API that describe current activity: turns, the calls that wait for
+//! them, deadlocks, and active actors.
 //!
 //! The lists cover all namespaces unless `namespace` names one. `limit` is 100 unless given, and at
 //! most 1,000. `activation` needs `type` and `id`; without `namespace` it takes that of the node.

@@ -124,9 +124,10 @@ impl AdminRefusal {
 impl fmt::Display for AdminRefusal {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "the node answered {}: {}", self.status, self.message)?;
-        self.code
-            .as_ref()
-            .map_or(Ok(()), |code| write!(out, " ({code})"))
+        if let Some(code) = &self.code {
+            write!(out, " ({code})")?;
+        }
+        Ok(())
     }
 }
 

@@ -1,4 +1,10 @@
-//! Responses that describe the cluster, its console, its services and its proxies.
+//! Responses of the cluster API that describe the cluster and its console.
+//!
+//! A *group* is a Raft group. Its *plan* names the nodes that should hold it according to the
+//! placement table, and a *seat* is a node's membership in it, as a voter or a learner. A
+//! *recovery* gives up nodes that are lost for good.
+//!
+//! `proxies` has the responses about API proxies, and `services` those about the service registry.
 
 mod proxies;
 mod services;

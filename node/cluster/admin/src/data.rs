@@ -1,10 +1,10 @@
-//! Responses about stored data: actors, reminders, jobs and configuration, and how an operator
-//! changes them.
+//! Responses of the cluster API about stored data: actors, reminders, jobs and configuration, and
+//! how an operator changes them.
 //!
-//! All routes but those of kie take `namespace=`. Without it, a list covers all namespaces, and a
-//! request about a type or a store means the namespace that has it: first that of the node. An
-//! empty parameter is the same as none. To get the next page, send `next` as `after`. A page may be
-//! short or empty, and still have a `next`. Times are RFC 3339.
+//! All routes but those of kie, ServiceComb's configuration service, take `namespace=`. Without it,
+//! a list covers all namespaces, and a request about a type or a store means the namespace that has
+//! it: first that of the node. An empty parameter is the same as none. To get the next page, send
+//! `next` as `after`. A page may be short or empty, and still have a `next`. Times are RFC 3339.
 //!
 //! **State.** A change of state ends the actor's activation first, because SDKs keep state in
 //! memory. With `etag`, the response is 409 if the value has changed since it was read.
@@ -139,12 +139,13 @@ impl BodyFormat for StateResponse {
     fn encode(value: Self) -> Result<Bytes, InvalidBody> {
         match value {
             Self::One(row) => Json::encode(row),
-            Self::Lines(lines) => Ok(lines.0.into()),
+            Self::Lines(JsonLines(bytes)) => Ok(bytes.into()),
         }
     }
 
     fn decode(body: Bytes) -> Result<Self, InvalidBody> {
-        // Each line ends with a line break. A single row has none.
+        // The last byte tells the two forms apart: each line ends with a line break, and a single
+        // row does not.
         if body.ends_with(b"}") {
             Json::decode(body).map(Self::One)
         } else {

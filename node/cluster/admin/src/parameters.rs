@@ -1,4 +1,4 @@
-//! Request parameter types, and their encoding in URLs.
+//! The parameter types of the cluster API's requests, and their encoding in URLs.
 
 use std::collections::BTreeMap;
 
@@ -255,15 +255,18 @@ pub(crate) fn deserialize<T: DeserializeOwned>(
 
 /// Returns the fields of a struct, as serde names them.
 ///
-/// Serde cannot detect all unknown parameters itself, because it never sees empty ones.
+/// Serde cannot detect all unknown parameters itself, because empty ones are removed before it
+/// runs.
 pub(crate) fn field_names<T: DeserializeOwned>() -> &'static [&'static str] {
-    let mut probe = FieldProbe(&[]);
+    let mut probe = FieldProbe { fields: &[] };
     drop(T::deserialize(&mut probe));
-    probe.0
+    probe.fields
 }
 
 /// A deserializer that records a struct's field names, and then fails.
-struct FieldProbe(&'static [&'static str]);
+struct FieldProbe {
+    fields: &'static [&'static str],
+}
 
 impl<'de> Deserializer<'de> for &mut FieldProbe {
     type Error = de::value::Error;
@@ -278,7 +281,7 @@ impl<'de> Deserializer<'de> for &mut FieldProbe {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Self::Error> {
-        self.0 = fields;
+        self.fields = fields;
         self.deserialize_any(visitor)
     }
 

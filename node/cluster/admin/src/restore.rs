@@ -1,4 +1,8 @@
-//! The bodies of backups, restores and imports. A refusal of these requests has status 400.
+//! The request and response bodies of the cluster API for backups, restores and imports. A refusal
+//! of these requests has status 400.
+//!
+//! A *cut* is one moment in all Raft logs of the cluster, given as an index in each. A *run* is one
+//! attempt to carry out a restore.
 //!
 //! A type whose name ends in `Shape` describes the type of that name in the crate that stores or
 //! computes it: `callboard_backup::source`, `callboard_registry_core::restore_mark` or

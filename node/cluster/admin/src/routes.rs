@@ -1,5 +1,5 @@
-//! The table of all routes, and the code generated from it: their enum, their lookup, and the codec
-//! of each request.
+//! The table of all routes of the cluster API, and the code generated from it: their enum, their
+//! lookup, and the codec of each request.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::{
 
 /// The prefix of all paths.
 pub const BASE_PATH: &str = "/cluster/v1/";
-/// The maximum size of a body with rows: twice the largest command, for the overhead of its
+/// The maximum size of a body with rows: twice the largest Raft command, for the overhead of its
 /// encoding.
 pub const MAX_BODY: u64 = 32 << 20;
 
@@ -357,7 +357,8 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
     ///
     /// It does not have the format of the route. The status for that is 400.
     fn decode_body(body: Bytes) -> Result<Self::Body, InvalidBody> {
-        // If `drain` ignored a body that names another node, it would drain this one.
+        // Refuse an unexpected body: if `drain` ignored one that names another node, it would drain
+        // this node instead.
         if !Self::BodyFormat::HAS_BODY && !matches!(body.trim_ascii(), b"" | b"{}" | b"null") {
             return Err(InvalidBody::Unexpected);
         }

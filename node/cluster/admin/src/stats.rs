@@ -1,8 +1,11 @@
-//! Statistics of the last five minutes, the last turns of an actor, and slow and failed calls.
+//! Responses of the cluster API with statistics of the last five minutes, the last turns of an
+//! actor, and slow and failed calls.
 //!
 //! A call is a call of an actor, a firing of a reminder or a timer, an invocation of an app, or an
-//! attempt to deliver an event or a job. It counts once, at the node where it came in or was
+//! attempt to deliver an event or a job. Each call counts once, at the node where it came in or was
 //! delivered.
+//!
+//! A *waterfall* shows the steps of one trace, on all nodes, as bars on a time axis.
 //!
 //! Nodes keep all of this in memory. So a response lacks the part of each node in `silent`, and a
 //! node that starts again begins with nothing. Nodes are identified by name. Times are in

@@ -1,10 +1,17 @@
-//! Pub/sub for operators: topics, their consumer groups, and the events that wait or are parked.
+//! Responses of the cluster API about pub/sub: topics, their consumer groups, and their events.
 //!
-//! All routes take `namespace=`. Without it, the list of topics covers all namespaces, and another
-//! request means the namespace that has the topic: first that of the node. `event` is
-//! [`EventLine::event`]. A change without it is about all parked events of the group. So a change
-//! refuses a parameter that is empty or unknown. An unknown topic, group or event gets 404. A group
-//! that has a subscriber is not removed: 409. Times are RFC 3339.
+//! A topic is stored in *shards*, which are spread over the partitions. A *parked* event is one
+//! that a group has given up, and that is kept for an operator. A *seek* moves a group's position
+//! in the topic.
+//!
+//! All routes take `namespace=`. Without it, the list of topics covers all namespaces, and any
+//! other request means the namespace that has the topic, preferring that of the node.
+//!
+//! `event` is [`EventLine::event`]. A change without it applies to all parked events of the group.
+//! So that a typo cannot cause that, a change refuses a parameter that is empty or unknown.
+//!
+//! An unknown topic, group or event gets 404. Removing a group that has a subscriber gets 409.
+//! Times are RFC 3339.
 
 use std::collections::BTreeMap;
 

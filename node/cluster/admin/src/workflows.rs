@@ -1,7 +1,8 @@
-//! Workflows for operators: the instances, their histories, and what each waits for.
+//! Responses of the cluster API about workflows: the instances, their histories, and what each
+//! waits for.
 //!
-//! A reader sees inputs, outputs and errors, as a reader sees state. Long ones are truncated, and
-//! end with an ellipsis. Times are RFC 3339.
+//! The read-only token of the reader role gives access to inputs, outputs and errors, as it does to
+//! state. Long ones are truncated, and end with an ellipsis. Times are RFC 3339.
 
 use serde::{Deserialize, Serialize};
 

@@ -5,8 +5,9 @@
 //! choice: every node sees slightly stale loads, and if all nodes sent their calls to the same
 //! instance, it would soon be the busiest.
 //!
-//! With a hash key, the choice is the first healthy instance from the key's position on the ring of
-//! *all* instances. An instance that is unhealthy for a moment thus affects only its own keys.
+//! With a hash key, the choice is the first healthy instance from the key's position on the hash
+//! ring of *all* instances. An instance that is unhealthy for a moment thus affects only its own
+//! keys.
 //!
 //! An instance that is not healthy gets no calls. When none is healthy, the caller gets an error
 //! immediately instead of a timeout.
@@ -24,7 +25,7 @@ use crate::placement::ring::{Ring, RingId};
 pub struct InstanceId(pub u64);
 
 impl InstanceId {
-    /// Derives the id of an instance that has no node from its name in the registry.
+    /// Derives an id from the instance's name in the registry, for an instance that has no node.
     pub fn from_name(name: &str) -> Self {
         Self(xxh3_64(name.as_bytes()))
     }
@@ -71,10 +72,12 @@ pub fn pick(instances: &[InvokeCandidate], random: [u64; 2]) -> Option<InstanceI
         0 => return None,
         1 => [0, 0],
         count => {
-            // The second one is different from the first.
+            // Draw the second index from the remaining ones, skipping over the first, so that the
+            // two differ.
             let first = random[0] % count;
             let other = random[1] % (count - 1);
-            [first, other + u64::from(other >= first)]
+            let second = if other >= first { other + 1 } else { other };
+            [first, second]
         }
     };
 
@@ -93,6 +96,7 @@ pub fn pick_by_key(
     key: &[u8],
     is_healthy: impl Fn(InstanceId) -> bool,
 ) -> Option<InstanceId> {
+    // Try the key's first instance alone, to avoid computing the whole order in the usual case.
     let preferred = ring.get(key).filter(|instance| is_healthy(*instance));
     preferred.or_else(|| {
         ring.order(key)

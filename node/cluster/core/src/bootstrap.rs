@@ -37,7 +37,7 @@ pub enum BootstrapPromise {
         /// The node that proposed it, which may be this one.
         proposer: NodeId,
     },
-    /// All expected nodes have granted its proposal: this node forms the cluster.
+    /// All expected nodes have granted this node's proposal, so it forms the cluster.
     Making(ClusterId),
     /// The node is a member of this cluster, which exists.
     Member(ClusterId),
@@ -96,6 +96,7 @@ pub enum MissingNodes {
 #[derive(Debug, Clone)]
 pub struct BootstrapDecision {
     me: NodeId,
+    /// How many nodes are expected to form the cluster, including this one.
     expect: usize,
     promise: BootstrapPromise,
     /// Other nodes that have granted the present proposal of this node.
@@ -142,14 +143,15 @@ impl BootstrapDecision {
         let BootstrapPromise::Granted { proposer, .. } = request.promise else {
             return;
         };
+        // Only the proposer itself can ask for a grant. This sender merely reports its own grant.
         if proposer != request.node {
             return;
         }
 
         let may_grant = match self.promise {
             BootstrapPromise::Free => true,
-            // Of two proposers the lower one continues. This node can still give up, since it has
-            // not begun to form the cluster.
+            // Of two proposers the one with the lower id continues. This node can still give up,
+            // since it has not begun to form the cluster.
             BootstrapPromise::Granted {
                 proposer: current_proposer,
                 ..
@@ -185,10 +187,12 @@ impl BootstrapDecision {
                 cluster: granted, ..
             } if granted == cluster => {
                 self.grants.insert(response.node);
+                // The `+ 1` is this node's own grant.
                 if self.grants.len() + 1 >= self.expect {
                     self.set_promise(BootstrapPromise::Making(cluster));
                 }
             }
+            // Give way to a proposer with a lower id.
             BootstrapPromise::Granted {
                 proposer: other, ..
             } if other < self.me => self.set_promise(BootstrapPromise::Free),
@@ -234,12 +238,13 @@ impl BootstrapDecision {
             BootstrapPromise::Member(_) => BootstrapStep::Join(BTreeSet::new()),
             BootstrapPromise::Granted { cluster, proposer } => {
                 let members = self.known_members(Some(cluster));
-                match (members.is_empty(), proposer == self.me) {
-                    (false, _) => BootstrapStep::Join(members),
-                    (true, true) => BootstrapStep::Poll(MissingNodes::Grants(
-                        self.expect.saturating_sub(self.grants.len() + 1),
-                    )),
-                    (true, false) => BootstrapStep::Poll(MissingNodes::Proposer(proposer)),
+                if !members.is_empty() {
+                    BootstrapStep::Join(members)
+                } else if proposer == self.me {
+                    let missing = self.expect.saturating_sub(self.grants.len() + 1);
+                    BootstrapStep::Poll(MissingNodes::Grants(missing))
+                } else {
+                    BootstrapStep::Poll(MissingNodes::Proposer(proposer))
                 }
             }
             BootstrapPromise::Free => {

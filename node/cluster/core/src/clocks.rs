@@ -1,14 +1,15 @@
 //! Judges which nodes' wall clocks are accurate enough to decide when something is due.
 //!
 //! No node knows the true time; each node knows by how much the other clocks differ from its own.
-//! The median of the meta group's voters counts as the time. There is an odd number of voters, so
-//! one wrong clock, however far off, does not move the median beyond the right ones. A node whose
-//! clock differs from it by more than the cluster allows neither claims nor keeps partitions:
-//! reminders of its partitions would fire early or late by that much.
+//! The reference is the median clock among the voters of the meta group, the Raft group that stores
+//! the cluster's membership. There is an odd number of voters, so one wrong clock, however far off,
+//! does not move the median beyond the right ones. A node whose clock differs from it by more than
+//! the cluster allows neither claims nor keeps partitions: reminders of its partitions would fire
+//! early or late by that much.
 //!
 //! If some voters cannot be reached, the median can be one of several clocks. A node then counts as
-//! off only if it is off by each of them. Without a majority of the voters, no node counts as off.
-//! Each difference is measured with an error, and the error counts in favour of the node.
+//! off only if it is too far from each of them. Without a majority of the voters, no node counts as
+//! off. Each difference is measured with an error, and the error counts in favour of the node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,8 +26,8 @@ pub struct MeasuredOffset {
     pub error: Duration,
 }
 
-/// How far the clock of a log may be ahead of its owner's. A new claim would lower it, but cuts off
-/// long turns.
+/// How far the clock of a partition's log may be ahead of its owner's. Claiming the partition again
+/// would lower the log's clock, but would also cut off long turns, so a small lead is tolerated.
 const MAX_LOG_LEAD: Duration = Duration::from_secs(5);
 
 /// How far the clock of a partition's log is ahead of its owner's wall clock. Values expire by the
@@ -91,6 +92,8 @@ pub fn judge(
         let skew = node_offset.micros.saturating_sub(median.micros);
         (skew.saturating_abs() > allowed).then_some(skew)
     };
+    // The clock is off only if it is too far from both candidates, in the same direction. Report
+    // the smaller skew.
     match (excessive_skew(low), excessive_skew(high)) {
         (Some(low), Some(high)) if low.signum() == high.signum() => {
             ClockVerdict::Off(if low.abs() < high.abs() { low } else { high })

@@ -19,7 +19,8 @@
 //!
 //! # Terms
 //!
-//! - A *seat* is a node's position in a Raft group.
+//! - The *meta group* is the Raft group that stores the registered nodes and the placement table.
+//! - A *seat* is a node's membership in a Raft group.
 //! - A placement *step* is one idempotent change that brings a group closer to the placement table.
 //!
 //! # Guarantees

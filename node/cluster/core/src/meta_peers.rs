@@ -1,8 +1,9 @@
 //! Chooses the node that gets a command for the meta group, and the node that is polled for the
-//! group's updates.
+//! group's updates. The meta group is the Raft group that stores the registered nodes and the
+//! placement table.
 //!
-//! This node knows the members of the group from a row that may be old, or ahead of a change that
-//! is not finished. So each attempt goes to another node.
+//! This node knows the members of the group from a placement row that may be outdated, or may
+//! describe a change that is not finished. So each attempt goes to a different node.
 
 use std::collections::BTreeSet;
 
@@ -56,10 +57,10 @@ pub fn next_update_source(
         .or_else(other)
 }
 
-/// Whether [`next_update_source`] may pick gateways.
+/// Whether [`next_update_source`] may pick gateways, the nodes that hold no replicas.
 ///
-/// Each request needs a link, so a gateway polls other gateways only after as many consecutive
-/// `unanswered` requests as the group has `members`.
+/// Polling a node requires opening a link to it, so a gateway polls other gateways only after as
+/// many consecutive `unanswered` requests as the group has `members`.
 pub const fn may_poll_gateways(is_gateway: bool, unanswered: usize, members: usize) -> bool {
     !is_gateway || unanswered >= members
 }

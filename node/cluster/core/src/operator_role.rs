@@ -23,8 +23,8 @@ impl OperatorRole {
         }
     }
 
-    /// The file with its token in the data directory of a storage node. It exists only while the
-    /// cluster requires tokens.
+    /// Returns the path of the role's token file in the data directory of a storage node. It exists
+    /// only while the cluster requires tokens.
     pub fn token_file(self, dir: &Path) -> PathBuf {
         dir.join(format!("{}-token", self.name()))
     }

@@ -2,9 +2,10 @@
 //!
 //! These are two separate decisions. [`propose()`] computes the *target placement*, as a pure
 //! function of the registered nodes and the current table. It runs when either changes, and the
-//! meta group commits its result. [`step`] computes the *next step towards it*, as a pure function
-//! of one row of that table and of what its group reports. The group's leader calls it repeatedly,
-//! and does not have to remember what it or the former leader did before.
+//! meta group (the Raft group for cluster-wide data) commits its result. [`step`] computes the
+//! *next step towards it*, as a pure function of one row of that table and of what the Raft group
+//! of that row's partition reports. The group's leader calls it repeatedly, and does not have to
+//! remember what it or the former leader did before.
 //!
 //! ```text
 //!   members + table ── propose ──► target table, a few rows at a time ──┐
@@ -51,14 +52,14 @@ pub use self::liveness::{LivenessConfig, LivenessTracker};
 pub use self::propose::{propose, voter_count};
 pub use self::step::{CatchUpLimits, ObservedGroup, PlacementStep, StepDecision};
 
-/// Why a partition gets another owner.
+/// Why a partition gets a new owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DrainCause {
     /// The placement table has changed, or the partition splits. The node keeps running.
     OwnerMove,
     /// The node stops.
     Shutdown {
-        /// The end of the time that the node's grace period gives to turns.
+        /// The deadline for running turns, which follows from the node's grace period.
         by: Instant,
     },
 }
@@ -66,11 +67,12 @@ pub enum DrainCause {
 /// Limits on concurrent placement changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MoveLimits {
-    /// The maximum number of groups that are changing to another row, in the whole cluster.
+    /// The maximum number of groups that are moving to a new target placement, in the whole
+    /// cluster.
     pub moves: usize,
     /// The maximum number of leaders that a node moves for balance at the same time.
     pub transfers: usize,
-    /// How many entries a member may lag and still count as caught up.
+    /// How many log entries a member may lag and still count as caught up.
     pub caught_up: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Decides what happens to a group when nodes are permanently lost.
+//! Decides what happens to a Raft group when nodes are permanently lost.
 //!
 //! A group that still has a majority needs nothing. One that has lost its majority continues with a
 //! single replica, the one with the latest entry: by Raft's rules it has every committed entry that
@@ -32,7 +32,8 @@ pub enum GroupFate {
     Gone,
 }
 
-/// Decides the fate of a group. `voter_sets` are its voter sets, as its latest replica knows them.
+/// Decides the fate of a group. `voter_sets` are its voters as its latest replica knows them: one
+/// set, or two during a joint membership change.
 pub fn decide(voter_sets: &[BTreeSet<NodeId>], replicas: &[RemainingReplica]) -> GroupFate {
     let survives = |node: &&NodeId| replicas.iter().any(|replica| replica.node == **node);
     let has_majority =

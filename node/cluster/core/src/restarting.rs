@@ -1,5 +1,5 @@
-//! Apps and actor types whose nodes stop gracefully. Calls wait for them, because they may start
-//! again.
+//! Remembers the apps and actor types whose nodes have just stopped gracefully. Such a node may be
+//! restarting, so calls wait for it for a while instead of failing.
 
 use std::collections::HashMap;
 use std::hash::Hash;

@@ -11,10 +11,10 @@
 //!   expires. The report with the higher `node_start` counts, even if it says that the node is
 //!   down.
 //! - *Two owners of one partition.* Each reports the epoch under which it owns the partition; the
-//!   higher epoch is the later claim. A recovery raises the recovery generation, which counts
-//!   before the epoch.
-//! - *No owner.* Then the table's preferred leader is tried, if it is up: it will probably claim
-//!   the partition soon.
+//!   higher epoch is the later claim. A recovery from permanently lost nodes raises the recovery
+//!   generation, which is compared before the epoch.
+//! - *No owner.* Then the placement table's preferred leader is tried, if it is up: it will
+//!   probably claim the partition soon.
 //!
 //! Only nodes that are up host, own or serve anything. A node that is leaving still owns the
 //! partitions that it has not handed over.
@@ -57,7 +57,7 @@ pub struct NodeReport {
     pub recovery: u64,
     /// The partitions that it owns, with the epoch of each claim.
     pub owns: BTreeMap<PartitionId, Epoch>,
-    /// Whether the topics have used their share of its disk.
+    /// Whether the pub/sub topics have used up their share of the node's disk.
     pub topics_over_budget: bool,
     /// Whether the topics have reached the hard limit of its disk, so that no shard with a replica
     /// there accepts events.
@@ -70,8 +70,8 @@ pub struct NodeReport {
     pub disk_slow: bool,
     /// Whether it has found corruption in its data.
     pub data_corrupt: bool,
-    /// Whether it has problems to report, so that the periodic survey queries it even if it holds
-    /// no replicas.
+    /// Whether it has problems to report, so that the periodic survey of the cluster's status
+    /// queries it even if it holds no replicas.
     pub has_problems: bool,
     /// The rules for missed firings of its app's reminders and jobs. Empty if it has none.
     pub missed_firings: Arc<str>,
@@ -367,8 +367,8 @@ impl ClusterView {
     ///
     /// Returns `None` if there is no such app, or if it is in several namespaces.
     ///
-    /// A node that stops may restart. It counts if the app has no other node here, so that calls
-    /// can wait for it.
+    /// Nodes that are leaving or down count only if the app has no local node that is up. They may
+    /// be restarting, and calls can then wait for them.
     pub fn local_namespace(&self, caller: NodeId, app_id: &str) -> Option<&Arc<str>> {
         let caller_host = self.node(caller).and_then(|report| report.host());
         let is_local = |report: &&Arc<NodeReport>| {
@@ -380,7 +380,7 @@ impl ClusterView {
                     .parse::<SocketAddr>()
                     .is_ok_and(|address| address.ip().is_loopback())
             };
-            serves && (caller_host.is_some() && report.host() == caller_host || is_loopback())
+            serves && ((caller_host.is_some() && report.host() == caller_host) || is_loopback())
         };
 
         // `None`: no local node has this presence. `Some(None)`: their namespaces differ.

@@ -1,10 +1,11 @@
 //! Chooses which nodes vote in the meta group.
 //!
 //! The meta group moves as every group does ([`step::next`](crate::placement::step::next)), but its
-//! row is not in the table. [`target`] makes that row from the registered storage nodes: one voter
-//! on one or two nodes, three on three or four, five on five or more. If there is one more node, it
-//! is a learner: it has the data already when it has to replace a lost voter. All other nodes
-//! follow the committed log as readers and are not members.
+//! row, the list of nodes that should hold it, is not in the placement table. [`target`] makes that
+//! row from the registered storage nodes: one voter on one or two nodes, three on three or four,
+//! five on five or more. If there is one more node, it is a learner: it has the data already when
+//! it has to replace a lost voter. All other nodes follow the committed log as readers and are not
+//! members.
 //!
 //! The group changes without an operator. These rules keep that safe even if half of the machines
 //! fail:
@@ -53,11 +54,11 @@ pub fn target(members: &[PlacementNode], group: &ObservedGroup) -> Option<Target
     let mut chosen: Vec<&PlacementNode> = Vec::new();
     let size = voter_count(registered.len());
     while chosen.len() < size {
-        let next = registered
+        let candidates = registered
             .iter()
             .copied()
             .filter(|member| !chosen.contains(member));
-        let next = next.min_by_key(|member| voter_rank(member, size, &chosen, group))?;
+        let next = candidates.min_by_key(|member| voter_rank(member, size, &chosen, group))?;
         chosen.push(next);
     }
 
@@ -114,8 +115,10 @@ fn voter_rank(
         0
     } else if is_voter {
         1
+    } else if group.learners.contains(&member.node) {
+        2
     } else {
-        2 + u8::from(!group.learners.contains(&member.node))
+        3
     };
 
     // When there are to be fewer voters, unresponsive ones lose their vote first.
@@ -133,7 +136,7 @@ fn can_be_learner(member: &PlacementNode, size: usize, group: &ObservedGroup) ->
     match member.standing {
         NodeStanding::Live => true,
         // A stopping node that gives the only vote away stays as a learner.
-        NodeStanding::Stopping => is_learner || size == 1 && group.voters.contains(&member.node),
+        NodeStanding::Stopping => is_learner || (size == 1 && group.voters.contains(&member.node)),
         NodeStanding::Down => is_learner,
         NodeStanding::Lost | NodeStanding::Out => false,
     }

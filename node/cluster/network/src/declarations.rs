@@ -1,5 +1,5 @@
-//! The macro that declares calls, and the calls of the cluster itself. Each building block declares
-//! its own.
+//! The macro that declares calls between nodes, and the calls that the cluster itself uses. Each
+//! building block declares its own.
 
 use callboard_proto::calls as wire;
 use callboard_raft::MetaUpdate;
@@ -11,7 +11,8 @@ use crate::peer::{PeerFailure, StoredBody};
 /// - `"name": Request => Response;` declares a JSON call that is cancelled with its caller. A
 ///   refusal other than `PeerFailure` follows the response, after a comma.
 /// - `Kind: Request => Response, Refusal, Cancellation;` declares a protobuf call. Such a table
-///   begins with `for Local;`, which names any type of the declaring crate.
+///   begins with `for Local;`, which names any type of the declaring crate, to satisfy the orphan
+///   rule.
 #[macro_export]
 macro_rules! declare_calls {
     (for $local:ty; $($kind:ident: $request:ty => $response:ty, $refusal:ty, $end:ident;)+) => {$(

@@ -96,9 +96,13 @@ impl<T: Send + 'static> DigestCache<T> {
             .iter()
             .filter_map(|node| self.in_flight.get(node))
             .all(|sent_at| *sent_at + RETRY_DELAY <= now);
+        if !has_waited {
+            return;
+        }
+
         let candidates = nodes
             .iter()
-            .filter(|node| has_waited && !self.in_flight.contains_key(*node));
+            .filter(|node| !self.in_flight.contains_key(*node));
         let Some(&node) = candidates.choose(&mut rand::rng()) else {
             return;
         };
@@ -107,8 +111,8 @@ impl<T: Send + 'static> DigestCache<T> {
         let response = fetch(node);
         self.events.push(Box::pin(async move {
             let response = response.await;
-            // The node may have changed since its announcement. It is queried again right after
-            // this.
+            // The node may have failed, or changed since its announcement. It can be queried again
+            // as soon as this future completes, so pause to avoid a busy loop.
             if response
                 .as_ref()
                 .is_none_or(|(received, _)| *received != digest)

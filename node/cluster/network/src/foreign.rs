@@ -1,7 +1,9 @@
-//! Detects that another cluster with the same name sends to this node's address.
+//! Detects that a different cluster with the same name sends to this node's address, which may mean
+//! that this node has founded a second cluster by accident.
 //!
-//! A contact proves nothing: every program can send a hello, and the sender of a datagram can be
-//! spoofed. It only gives this node an address to query.
+//! Such a contact proves nothing: any program can send a hello (the first message of a link), and
+//! the sender of a datagram can be spoofed. It only gives `second_cluster.rs` in the cluster's
+//! server an address to query.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -15,7 +17,7 @@ const MAX_CONTACTS: usize = 8;
 /// A message of a node that says it is in another cluster of this name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ForeignContact {
-    /// A node dialled from this address, and expected another node here.
+    /// A node dialled from this address, and expected a different node here.
     Hello(IpAddr),
     /// Such a hello arrived on a connection that this node has refused: with mTLS, the sender has
     /// shown no valid certificate.

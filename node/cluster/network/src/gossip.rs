@@ -10,8 +10,8 @@
 //! ```
 //!
 //! Only storage nodes gossip, because each message of gossip lists all participants. A gateway has
-//! a *home node* among them, which speaks for it. Both kinds of node have the same handle and the
-//! same view.
+//! a *home node* among them, which gossips on its behalf. Both kinds of node have the same handle
+//! and the same view.
 //!
 //! Gossip is a hint. It says which address to dial, which node to prefer and for which node not to
 //! wait. It does not decide which node owns a partition or which nodes are members of the cluster.
@@ -21,15 +21,15 @@
 //! `over_links`). So a node that calls can reach does not seem dead.
 //!
 //! Only this module uses the gossip library. Its version is pinned, because it is the last one
-//! whose messages another transport can encode, and cluster keys need that. The library's own
-//! queues have no limit, so this module sends it only a few requests per round. Other modules get
-//! the latest state (a watch) and not a stream of changes.
+//! whose messages a custom transport can encode, which is needed to protect them with cluster keys.
+//! The library's own queues have no limit, so this module sends it only a few requests per round.
+//! Other modules get the latest state (a watch) and not a stream of changes.
 //!
 //! Limits: `announce` limits what a node announces. With more than about 500 storage nodes,
-//! counting restarts of the last minutes, the library's messages are too short. A program that has
-//! a key of the cluster can invent only a few nodes (`admitted`). But it can send gossip in the
-//! name of any node. It can also send a message on which the library's task ends; this module then
-//! starts the task again.
+//! counting restarts of the last minutes, the list of nodes no longer fits in the library's
+//! messages. A program that has a key of the cluster can invent only a few nodes (`admitted`). But
+//! it can send gossip in the name of any node. It can also send a message that terminates the
+//! library's task; this module then starts the task again.
 //!
 //! Sources: the library, chitchat, spreads state by Scuttlebutt (van Renesse, Dumitriu, Gough and
 //! Thomas, "Efficient Reconciliation and Flow Control for Anti-Entropy Protocols", 2008). It finds
@@ -108,7 +108,9 @@ struct GossipHandleInner {
     counters: Arc<GossipCounters>,
     registered: RegisteredNodes,
     udp_reachability: Arc<Mutex<UdpReachability>>,
+    /// Cancelled to ask the task to leave the cluster.
     leave_requested: CancellationToken,
+    /// Cancelled by the task when it has left.
     left: CancellationToken,
 }
 
@@ -313,9 +315,11 @@ impl GossipHandle {
         if nodes.contains(&self.inner.node) && !self.is_gossiping() {
             self.publish(|announcement| announcement.role = ViewRole::Storage);
         }
-        self.inner
-            .storage_nodes
-            .send_if_modified(|current| std::mem::replace(current, nodes) != *current);
+        self.inner.storage_nodes.send_if_modified(|current| {
+            let changed = *current != nodes;
+            *current = nodes;
+            changed
+        });
     }
 
     /// The nodes that are alive by their links, but whose UDP datagrams do not arrive here.

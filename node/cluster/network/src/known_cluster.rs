@@ -24,6 +24,6 @@ pub struct KnownCluster {
     pub state: Arc<MetaState>,
     /// The placement table of `state`.
     pub table: PlacementTable,
-    /// Nodes that are up by gossip, and that this node fails to reach.
+    /// Nodes that gossip reports as up, but that this node fails to reach.
     pub cut_off: BTreeSet<NodeId>,
 }

@@ -17,20 +17,22 @@
 //! Addresses and gossip are hints. The replicated logs decide which nodes are members, and which
 //! node owns a partition.
 //!
-//! A link is made by its first call, and closes when it is idle, unless it carries Raft.
+//! A *link* is the connection to one other node. It is opened by its first call, and closes when it
+//! is idle, unless it carries Raft.
 //!
 //! **Closed ports:** if a node cannot be dialled, its link uses a tunnel: a byte stream over the
 //! links that exist, in either direction and through up to three members (`peer/tunnels.rs`). TLS
-//! and hellos pass through it. Gossip uses the links where UDP does not arrive.
+//! and the handshake pass through the tunnel. Gossip uses the links where UDP does not arrive.
 //!
-//! **Encryption:** a secret in the meta group makes a certificate authority, the same on every
-//! node, and each node issues its own certificate (`mtls.rs`). Permissive nodes also take plain
-//! links, until all encrypt and the cluster makes its keys (`node/cluster/server/src/keyring.rs`).
+//! **Encryption:** every node derives the same certificate authority from a secret in the meta
+//! group, and issues its own certificate (`mtls.rs`). Nodes in permissive mode also accept
+//! unencrypted links, until all nodes encrypt and the cluster creates its keys
+//! (`node/cluster/server/src/keyring.rs`).
 //!
 //! # How a gateway is a member
 //!
-//! Only storage nodes gossip. A gateway has the same view, from its *home node*. When it becomes a
-//! storage node, it starts to gossip.
+//! Only storage nodes gossip. A gateway, which holds no replicas, gets the same view from one
+//! storage node, its *home node*. A gateway that becomes a storage node starts to gossip.
 //!
 //! Twice a second, and at each change:
 //!
@@ -41,9 +43,9 @@
 //! 3. `gossip/gateways.rs`: repeats the announcement in gossip, and says there when the gateway
 //!    becomes unresponsive.
 //!
-//! Actor types and subscriptions travel as a digest, and one node responds for all that have it
-//! (`digest_cache.rs`). A host renews leases only at the owners of its actors
-//! (`node/blocks/actors/server/src/host/sessions.rs`).
+//! Gossip carries only a digest of actor types and subscriptions. The details are fetched from one
+//! of the nodes that announce the same digest (`digest_cache.rs`). A host renews leases only at the
+//! owners of its actors (`node/blocks/actors/server/src/host/sessions.rs`).
 //!
 //! # Guarantees
 //!

@@ -1,5 +1,6 @@
-//! Access to the meta group from any node. Commands are sent to its leader, and nodes without a
-//! replica get updates of its state.
+//! Access from any node to the meta group, the Raft group that agrees on nodes, settings and
+//! placement. Commands are sent to its leader, and nodes without a replica get updates of its
+//! state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +71,7 @@ impl MetaClient {
     }
 
     /// Whether the cluster is being recovered, and this node has taken part but not yet received
-    /// the new generation.
+    /// the meta state of the new recovery generation.
     pub fn awaits_generation(&self) -> bool {
         self.state().recovery_generation < self.peers.identity().recovery_generation
     }
@@ -83,8 +84,8 @@ impl MetaClient {
     /// [`Error::NoLeader`] if no leader has responded within 15 s. The command may still be
     /// applied.
     pub async fn propose(&self, command: MetaCommand) -> Result<MetaResponse, Error> {
-        // A leader that has lost its majority takes commands, too. It responds only when the
-        // majority is back.
+        // The timeout covers local proposals too: a leader that has lost its majority still accepts
+        // commands, but responds only when the majority is back.
         let response =
             tokio::time::timeout(PROPOSE_TIMEOUT, self.propose_with_retries(command)).await;
         response.map_err(|_| Error::NoLeader)
@@ -104,9 +105,10 @@ impl MetaClient {
 
             // A replica that was removed from the group does not learn of new leaders. So only
             // every second attempt uses the leader that this node's replica knows.
+            let known_leader = if attempt % 2 == 0 { known_leader } else { None };
             let leader = hint
                 .take()
-                .or(known_leader.filter(|_| attempt % 2 == 0))
+                .or(known_leader)
                 .filter(|leader| *leader != self.node);
             let holders = || {
                 self.state()
@@ -144,6 +146,7 @@ impl MetaClient {
             .await
             .map_err(|_| None)?;
 
+        // An empty response means that the node does not lead. Leader 0 means that it knows none.
         if response.response.is_empty() {
             return Err((response.leader != 0).then_some(NodeId(response.leader)));
         }
@@ -179,7 +182,9 @@ impl MetaClient {
     /// unauthenticated client may be waiting on one for exactly this update.
     pub async fn update_for_peer(&self, after: MetaLogPosition, wait: Duration) -> MetaUpdate {
         let update = self.groups.meta_update(after, wait).await;
-        if let Some(secured) = self.peers.secured().filter(|_| self.state().keys.is_some()) {
+        if let Some(secured) = self.peers.secured()
+            && self.state().keys.is_some()
+        {
             secured.end_permissive();
         }
         update

@@ -3,15 +3,15 @@
 //!
 //! **Secrets.** The cluster has a secret in its meta group. Every node that has a secret derives
 //! the same certificate *authority* from it ([`authority`]) and issues its own certificate. So
-//! there is no certificate server, and a certificate cannot expire for good while a node is down.
-//! The key for gossip is derived from the same secret.
+//! there is no certificate server, and a certificate that expires while its node is down is simply
+//! issued again. The key for gossip is derived from the same secret.
 //!
 //! **Join tokens** are secrets, too ([`token`]). A new node has only a token, so its certificate is
 //! from the token's authority. Members accept that authority, and it has also signed the members'
 //! own authority. So both sides can verify each other before they exchange any data, and the token
 //! itself is never sent. Nodes that start together have no cluster yet and use the token alone.
 //!
-//! **A ring** is the list of secrets that a node has, best first. The node's own certificate is
+//! **A key ring** is the list of secrets that a node has, best first. The node's own certificate is
 //! from the first one's authority, and it accepts certificates of all of them ([`TlsMaterial`]).
 //! The other authorities have signed the first one. This makes it possible to change keys while
 //! some nodes are away.

@@ -1,7 +1,7 @@
 //! How the actor router and the owners talk to other nodes: send a request, get a response.
 //!
-//! An error says whether the request may have arrived. A request that was certainly not sent may be
-//! sent again, one that may have arrived may not.
+//! An error says whether the request may have arrived. A request that was certainly not sent can
+//! safely be sent again. One that may have arrived cannot, because it could take effect twice.
 
 use std::time::Duration;
 

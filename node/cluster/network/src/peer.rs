@@ -15,9 +15,10 @@
 //! large body on one does not delay the others. Within a lane a large body is sent in parts,
 //! between the frames of other calls.
 //!
-//! **Identity.** Each link begins with a hello from both sides (`hello`). A node of another cluster
-//! is refused before any call is sent. Addresses are hints ([`AddressDirectory`]): if another node
-//! responds at an address, the address is forgotten.
+//! **Identity.** Each link begins with a *hello* from both sides, which names the node and its
+//! cluster (`hello`). A node of a different cluster is refused before any call is sent. Addresses
+//! are hints ([`AddressDirectory`]): if a different node responds at an address, the address is
+//! forgotten.
 //!
 //! **Limits.** Calls and bytes in the queue, calls in flight, bodies, running handlers, connections
 //! and links each have a limit ([`PeerConfig`]). A call that would exceed one fails immediately and
@@ -39,6 +40,18 @@
 //! side over the pure `assembly`. Both sides write through `outbox`. `handshake` comes before the
 //! link: encryption and certificates ([`crate::mtls`]). This module has no retries and does not
 //! decide which nodes are alive.
+//! Modules:
+//!
+//! - Dialling: `remote` keeps the links to other nodes, `directory` has their addresses, `dial`
+//!   opens a link, and `link` drives it with the table in `calls`.
+//! - Accepting: `server` accepts links, `session` serves one, and `handlers` routes its calls.
+//!   `requests` serves plain HTTP requests on the same port.
+//! - Both sides: `handshake` (encryption and certificates, see [`crate::mtls`]) and `hello` come
+//!   first. `outbox` writes frames, `assembly` joins them, and `messages` encodes their bodies.
+//! - Tunnels: `tunnels`, `tunnel_end`, `paths`, `carriers` and `reach`.
+//! - Checks: `offset` compares clocks, and `processes` detects two processes with one node id.
+//!
+//! This module does not decide which nodes are alive.
 
 mod assembly;
 mod calls;
@@ -135,6 +148,7 @@ impl NodeLinks {
         directory: AddressDirectory,
         tasks: Tasks,
     ) -> Self {
+        // `closing` stops new calls and lets running ones finish. `cut` ends all links at once.
         let closing = CancellationToken::new();
         let cut = CancellationToken::new();
         let dialler = PeerDialler {
@@ -156,8 +170,8 @@ impl NodeLinks {
         let all_cut = cut;
         let stopping = tasks.clone();
         let tunnel_remotes = remotes.clone();
-        // One task runs the rounds of the tunnels, and waits for the node's stop on behalf of all
-        // links.
+        // One task does the periodic work of the tunnels, and waits for the node's stop on behalf
+        // of all links.
         tasks.spawn(tasks::TaskKind::Work, "peer-stop", async move {
             tokio::select! {
                 biased;
@@ -196,8 +210,8 @@ impl NodeLinks {
             .is_some_and(|secured| !secured.is_permissive())
     }
 
-    /// Sets the check that selects unencrypted connections to refuse. With `None`, none are
-    /// refused.
+    /// Sets the check that recognises unencrypted connections of other users of this machine, which
+    /// are then refused. With `None`, none are refused.
     pub fn refuse_other_users(&self, check: Option<OtherUserCheck>) {
         *self.inner.acceptor.other_users.lock() = check;
     }
@@ -205,6 +219,7 @@ impl NodeLinks {
     /// Dials all links of this node again, because its certificate has changed. Running calls are
     /// completed.
     pub fn renew(&self) {
+        // The links watch the identity, and are dialled again whenever it is marked as changed.
         self.inner.dialler.identity.send_modify(|_| {});
     }
 
@@ -348,8 +363,8 @@ impl NodeLinks {
         }
     }
 
-    /// Whether a node responds at `address` within `timeout`, and one of the two does not accept the
-    /// other's keys. That includes a node that encrypts its links while the other one does not.
+    /// Whether a node responds at `address` within `timeout`, and one of the two does not accept
+    /// the other's keys. That includes a node that encrypts its links while the other one does not.
     pub async fn has_mismatched_keys(&self, address: &str, timeout: Duration) -> bool {
         let target = DialTarget {
             address,
@@ -368,8 +383,8 @@ impl NodeLinks {
         }
     }
 
-    /// The nodes of other clusters of this name that have expected one of their members at this
-    /// node's address.
+    /// The nodes of different clusters with the same name that have expected one of their members
+    /// at this node's address.
     pub fn foreign_contacts(&self) -> &ForeignContacts {
         &self.inner.acceptor.foreign
     }
@@ -379,7 +394,7 @@ impl NodeLinks {
         &self,
         address: &str,
         kind: Kind,
-        body: Bytes,
+        mut body: Bytes,
         deadline: tokio::time::Instant,
     ) -> Result<(PeerId, CallResult), PeerError> {
         let dialler = &self.inner.dialler;
@@ -403,7 +418,7 @@ impl NodeLinks {
 
         let link = SingleCallLink(link);
         let remaining = deadline.saturating_duration_since(clock::runtime());
-        match link.0.submit(kind, remaining, &mut { body }) {
+        match link.0.submit(kind, remaining, &mut body) {
             Ok(waiting) => Ok((peer, waiting.wait_until(deadline).await)),
             Err(_) => Err(PeerError::NotSent(format!("{address}: the link was lost"))),
         }
@@ -513,8 +528,8 @@ impl NodeLinks {
         self.inner.dialler.counters.read()
     }
 
-    /// Resolves when the links begin to close. Handlers that keep a request open to send news end
-    /// it then.
+    /// Resolves when the links begin to close. Handlers of long polls respond then, so that they do
+    /// not delay the stop.
     pub async fn closing(&self) {
         self.inner.acceptor.closing.cancelled().await;
     }

@@ -1,5 +1,5 @@
-//! The latest protocol that this node offers: in the hello of a link, and in its row of the meta
-//! group.
+//! The latest version of the protocol between nodes that this node offers: in the first message of
+//! a link, and in its record in the meta group.
 
 use std::sync::LazyLock;
 
@@ -13,5 +13,9 @@ const NEXT_PROTOCOL_ENV: &str = "CALLBOARD_TEST_NEXT_PROTOCOL";
 pub fn latest_protocol() -> u32 {
     static IS_NEXT: LazyLock<bool> =
         LazyLock::new(|| std::env::var(NEXT_PROTOCOL_ENV).is_ok_and(|value| value == "true"));
-    LATEST_PROTOCOL + u32::from(*IS_NEXT)
+    if *IS_NEXT {
+        LATEST_PROTOCOL + 1
+    } else {
+        LATEST_PROTOCOL
+    }
 }

@@ -4,6 +4,9 @@
 //! A query is a [`PeerRequest`] with a name. A node is unresponsive if it is down, does not respond
 //! in time, or does not know the query. A query never fails: the caller displays what it has, and
 //! lists the unresponsive nodes.
+//!
+//! A *shared store*, the storage node that all nodes of a machine use, runs in the process of one
+//! of them, its *holder*. Users see it under the holder's name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -95,7 +98,8 @@ impl NodeQueryClient {
     /// Queries one node, which may be this one. Returns `None` if it is unresponsive.
     pub async fn query<Q: PeerRequest>(&self, node: NodeId, query: &Q) -> Option<Q::Response> {
         let (kind, body) = encode_request::<Q, ()>(query);
-        decode_response::<Q, ()>(self.send(node, kind, body).await.1?).ok()
+        let (_, response) = self.send(node, kind, body).await;
+        decode_response::<Q, ()>(response?).ok()
     }
 
     /// Returns the running nodes that may belong to an app: those that report it, and registered
@@ -143,8 +147,9 @@ impl NodeQueryClient {
     }
 
     /// Whether both `node` and this node started so long ago that this node's view would list
-    /// `node` if it were running. A gateway that has crashed together with its only home node is
-    /// missing from the view after that node's restart.
+    /// `node` if it were running. A node that is missing from the view then counts as down. That
+    /// happens to a gateway that has crashed together with the only storage node that gossiped for
+    /// it.
     fn is_discovery_overdue(&self, node: NodeId) -> bool {
         let state = self.meta.state();
         let uptime = |node| {
@@ -186,10 +191,10 @@ impl NodeQueryClient {
     fn send(&self, node: NodeId, kind: Kind, body: Bytes) -> BoxFuture<'static, NodeOutcome> {
         let presence = self.view.borrow().node(node).map(|report| report.presence);
         let is_down = node != self.node
-            && presence.map_or_else(
-                || self.is_discovery_overdue(node),
-                |presence| presence == NodePresence::Down,
-            );
+            && match presence {
+                Some(presence) => presence == NodePresence::Down,
+                None => self.is_discovery_overdue(node),
+            };
 
         let links = self.links.clone();
         let holders = self.holders.clone();
@@ -203,7 +208,8 @@ impl NodeQueryClient {
             };
 
             if kind == Kind::Question
-                && let Ok(holder) = split_header(&response).0.parse::<u64>()
+                && let (header, _) = split_header(&response)
+                && let Ok(holder) = header.parse::<u64>()
             {
                 let mut holders = holders.lock();
                 if holders.len() >= MAX_HOLDERS {
@@ -227,8 +233,9 @@ pub fn distinct_name(state: &MetaState, node: NodeId) -> Option<String> {
         .nodes
         .iter()
         .filter(|(other, record)| **other != node && record.name == subject.name);
-    if !namesakes.any(|(_, record)| subject.address.is_empty() || record.address != subject.address)
-    {
+    let is_ambiguous = namesakes
+        .any(|(_, record)| subject.address.is_empty() || record.address != subject.address);
+    if !is_ambiguous {
         return Some(subject.name.clone());
     }
 

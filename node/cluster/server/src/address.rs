@@ -39,9 +39,8 @@ impl AdvertisedAddress {
     /// Returns the IP address by which clients reach a port of this node that listens on
     /// `listen_ips`.
     pub fn host_for(config: &Config, listen_ips: &[IpAddr]) -> IpAddr {
-        if let Some(first) = listen_ips
-            .first()
-            .filter(|_| listen_ips.iter().all(IpAddr::is_loopback))
+        if let Some(first) = listen_ips.first()
+            && listen_ips.iter().all(IpAddr::is_loopback)
         {
             return *first;
         }
@@ -64,7 +63,8 @@ impl AdvertisedAddress {
         (look_up, find_outbound): AddressLookup,
     ) -> Self {
         let configured_ip: Option<IpAddr> = advertise.and_then(|host| host.parse().ok());
-        // A node often listens on loopback as well, for programs of its own machine.
+        // Prefer an external IPv4 address: a node often listens on loopback as well, for programs
+        // of its own machine.
         let preferred = listen_ips
             .iter()
             .min_by_key(|ip| (ip.is_loopback(), ip.is_ipv6()))
@@ -83,12 +83,12 @@ impl AdvertisedAddress {
     }
 }
 
-/// What counts as one member.
+/// Whether a single node or a whole machine counts as one member of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MemberScope {
     /// This node.
     Node,
-    /// The shared store with the nodes beside it. Their ports change.
+    /// The machine's shared storage node together with the nodes that use it. Their ports change.
     Machine,
 }
 
@@ -140,7 +140,7 @@ type AddressLookup = (fn(&str) -> Option<IpAddr>, fn() -> Option<IpAddr>);
 
 /// Looks up the address by which other machines reach this one under `name`. Many machines resolve
 /// their own name to loopback, and a name service may still return the address of the machine that
-/// had the name before: neither is of use to others.
+/// had the name before: both kinds of address are skipped.
 fn lookup_local_ip(name: &str) -> Option<IpAddr> {
     let found: Vec<IpAddr> = (name, 0)
         .to_socket_addrs()

@@ -1,10 +1,11 @@
 //! Bootstraps one cluster from nodes that start together. The rules are in
 //! [`callboard_cluster_core::bootstrap`].
 //!
-//! A node writes its promise to disk before it reveals it to another node. A few times a second,
-//! each node queries all known peers for their promises, and it responds to the same query. It
-//! finds its peers by `--join`, in the directory of this machine's nodes, and in the responses of
-//! other nodes.
+//! One node proposes a cluster id, and each of the others *promises* to join only that cluster. A
+//! node writes its promise to disk before it reveals it, so that a restart cannot lead to two
+//! clusters. A few times a second, each node queries all known peers for their promises, and it
+//! responds to the same query. It finds its peers by `--join`, in the directory of this machine's
+//! nodes, and in the responses of other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -77,10 +78,10 @@ pub enum BootstrapOutcome {
 }
 
 impl ClusterBootstrap {
-    /// Loads the node's promise from `dir`, and prepares a bootstrap of `expected_nodes` nodes.
+    /// Loads the node's promise from `dir`, and prepares a bootstrap of `expected_nodes`.
     ///
     /// Returns `None` if the node creates its cluster alone. Once all nodes have agreed to its
-    /// cluster, `expected_nodes` has no effect.
+    /// cluster, that number has no effect.
     pub fn open(
         dir: &Path,
         node: NodeId,

@@ -20,16 +20,15 @@ pub fn skewed_clocks(joined: &JoinedNode, state: &MetaState) -> BTreeMap<NodeId,
     };
     let max_offset = Duration::from_millis(settings.max_clock_offset_ms);
 
-    let measure = |node: NodeId| match node == joined.node() {
-        true => Some(MeasuredOffset::default()),
-        false => joined
-            .local
-            .peers
-            .clock_offset(node)
-            .map(|offset| MeasuredOffset {
-                micros: offset.micros,
-                error: offset.error,
-            }),
+    let measure = |node: NodeId| {
+        if node == joined.node() {
+            return Some(MeasuredOffset::default());
+        }
+        let offset = joined.local.peers.clock_offset(node)?;
+        Some(MeasuredOffset {
+            micros: offset.micros,
+            error: offset.error,
+        })
     };
     let offsets: BTreeMap<_, _> = state
         .nodes

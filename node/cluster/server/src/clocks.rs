@@ -1,10 +1,10 @@
 //! Compares this node's wall clock with the others'. [`callboard_cluster_core::clocks`] decides
 //! which clock is off.
 //!
-//! A node whose clock is off hands over the groups that it leads, claims no partition, and ends its
-//! ownership where no other node takes a partition over. It logs an error, and owns partitions
-//! again as soon as its clock is right. The other nodes measure the clocks, too, and hand it
-//! nothing meanwhile.
+//! A wrong clock would fire reminders and expire data at the wrong time. So a node whose clock is
+//! off hands over the groups that it leads, claims no partition, and ends its ownership where no
+//! other node takes a partition over. It logs an error, and owns partitions again as soon as its
+//! clock is right. The other nodes measure the clocks, too, and hand it nothing meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,10 +30,10 @@ pub async fn monitor(own_clock: OwnClock, joined: Arc<JoinedNode>, leadership: G
 
     loop {
         let (now, wall) = clock::monotonic_and_wall();
-        // A clock that differs from the others' is reported as a separate problem.
-        let step = set_forward
-            .observe(now, wall)
-            .filter(|_| own_clock.off_by() == 0 && !joined.groups().partitions().is_empty());
+        // Report a jump forward only if this node holds data that may expire early. A clock that
+        // differs from the others' is reported as a separate problem.
+        let is_reportable = || own_clock.off_by() == 0 && !joined.groups().partitions().is_empty();
+        let step = set_forward.observe(now, wall).filter(|_| is_reportable());
         joined
             .tasks()
             .problems()
@@ -42,7 +42,8 @@ pub async fn monitor(own_clock: OwnClock, joined: Arc<JoinedNode>, leadership: G
         let skew = skewed_clocks(&joined, &joined.meta.state())
             .get(&joined.node())
             .copied();
-        match (skew, own_clock.off_by()) {
+        let previous_offset = own_clock.off_by();
+        match (skew, previous_offset) {
             (Some(offset), 0) => {
                 tracing::error!(
                     "this node's clock is {} the others': it owns no partitions until the clock \
@@ -51,8 +52,8 @@ pub async fn monitor(own_clock: OwnClock, joined: Arc<JoinedNode>, leadership: G
                 );
                 // A reminder that is due by this clock may not be due yet.
                 joined.owners().stop_firing();
-                // Other nodes take over what they can. The verdict then ends the ownership of the
-                // rest.
+                // Other nodes take over what they can. Marking the clock as off then ends the
+                // ownership of the rest.
                 let _ = tokio::time::timeout(HANDOVER_TIMEOUT, leadership.hand_over_all()).await;
                 own_clock.set_off(offset);
             }
@@ -70,7 +71,8 @@ pub async fn monitor(own_clock: OwnClock, joined: Arc<JoinedNode>, leadership: G
                         human::millis(offset.as_secs_f64() * 1e3)
                     );
                 }
-                // The delay leaves time to detect that only this node's clock was set back.
+                // The partitions' logs follow a clock that was set back only after a delay, which
+                // leaves time to detect that only this node's clock has changed.
                 if clock::monotonic().saturating_since(set_back_at) >= JUMP_QUARANTINE {
                     joined.owners().lower_log_clocks().await;
                 }

@@ -2,8 +2,8 @@
 //! one id.
 //!
 //! Before a node with data serves others, it checks whether another process runs with its id. It
-//! looks at the nodes of this machine and at its own address in the registry, and asks the nodes
-//! that store data. Those nodes also refuse later links with a second process.
+//! looks at the nodes of this machine and at the address that the meta group has recorded for it,
+//! and asks the nodes that store data. Those nodes also refuse later links with a second process.
 
 use std::time::Duration;
 

@@ -16,14 +16,15 @@
 //! Until then its replicas do not count (`health`), and it hands each group that it leads to a
 //! voter with intact data (`placement`).
 //!
-//! If the store does not open, the node queries the nodes that the file `reset_files` names.
+//! If the store does not open, the node queries the nodes that its saved membership names
+//! (`reset_files`).
 //!
-//! A node that runs on an older copy of its data resets too. It receives the missing entries
+//! A node that runs on an older copy of its data resets too. Raft sends it the missing entries
 //! immediately, but if the copy has run elsewhere, its state may contain writes that the others
 //! never had.
 //!
-//! So does a node with committed entries that the rest of the cluster has lost. Its old store is
-//! never removed, and the status names it.
+//! A node also resets if it has committed entries that the rest of the cluster has lost. Its old
+//! store is never removed, and the status names it.
 //!
 //! Only the check of step 2 is decisive. During that check, a node does not respond to others. So
 //! if two nodes need each other's data, at most one of them gets a response, and they never both

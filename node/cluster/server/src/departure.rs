@@ -1,9 +1,10 @@
 //! Takes a node out of the cluster while the cluster serves requests.
 //!
-//! *Drain* marks the node as leaving, in the registry. The planner then gives its replicas to other
-//! nodes, a few groups at a time, and the node hands over at once the groups that it leads. Every
-//! leader of the meta group continues a drain that has begun. A drained node still accepts
-//! requests and hosts actors. A restart removes the mark.
+//! *Drain* marks the node as leaving in the *registry*, here the meta group's list of nodes. The
+//! placement planner then gives its replicas to other nodes, a few groups at a time, and the node
+//! hands over at once the groups that it leads. Every leader of the meta group continues a drain
+//! that has begun. A drained node still accepts requests and hosts actors. A restart removes the
+//! mark.
 //!
 //! *Leave* is a drain after which the node removes itself from the registry and stops.
 //!
@@ -53,7 +54,8 @@ pub enum Error {
          disks hang"
     )]
     NoHealthyTarget,
-    /// The shared store would have no holder.
+    /// This process runs the store that the nodes of its machine share, and no other could take it
+    /// over.
     #[error(
         "this node holds the store that the nodes of this machine share, and no other one runs \
          that would take it"
@@ -201,7 +203,8 @@ impl NodeDeparture {
                 .filter(|(_, row)| row.possible_replica_on(node).is_some())
                 .count()
         };
-        // Before the mark, the planner may still give the node a replica.
+        // Wait for the mark too: until it is applied, the planner may still give the node a
+        // replica.
         let holds_nothing = |state: &Arc<MetaState>| {
             state.nodes.get(&node).is_none_or(|record| record.leaving) && placed(state) == 0
         };
@@ -287,11 +290,13 @@ impl NodeDeparture {
             is_slow(other).is_some_and(|slow| !slow || is_slow(&leaving) == Some(true))
         };
 
-        match (others.is_empty(), others.iter().any(is_suitable)) {
-            (true, _) => Err(Error::LastStorageNode),
-            (false, false) => Err(Error::NoHealthyTarget),
-            (false, true) => Ok(()),
+        if others.is_empty() {
+            return Err(Error::LastStorageNode);
         }
+        if !others.iter().any(is_suitable) {
+            return Err(Error::NoHealthyTarget);
+        }
+        Ok(())
     }
 
     /// Drains, removes the node from the registry, and stops it. This continues when the caller no
@@ -341,15 +346,15 @@ impl NodeDeparture {
         self.left.send_replace(true);
     }
 
-    /// Removes a gateway that stops from the registry, within `limit`. The cluster does not wait
-    /// for it to come back.
+    /// If this stopping node is a gateway, removes it from the registry within `limit`, so that the
+    /// cluster does not wait for it to come back.
     pub async fn unregister(&self, limit: Duration) {
         let _ =
             tokio::time::timeout(UNREGISTER_TIMEOUT.min(limit), self.unregister_gateway()).await;
     }
 
-    /// Removes the node if it is a gateway and holds nothing. Its row may exist although this node
-    /// has not seen it yet.
+    /// Removes the node if it is a gateway and holds nothing. Its record in the registry may exist
+    /// although this node has not seen it yet.
     async fn unregister_gateway(&self) {
         let meta = &self.joined.meta;
         let node = self.joined.node();

@@ -10,9 +10,9 @@ use callboard_types::NodeId;
 /// The directory of the store in a data directory.
 pub const STORE: &str = "store";
 
-/// Reads the id of the node with this data directory, or makes one. A node without its store is
-/// another node: it does not know what it has voted for and acknowledged, so the others must not
-/// take it for the one that did.
+/// Reads the id of the node with this data directory, or makes one. A node without its store gets a
+/// new id: it does not know what it has voted for and acknowledged, so the others must not take it
+/// for the one that did.
 pub fn node_id(dir: &Path) -> anyhow::Result<NodeId> {
     let path = &dir.join("node");
     let stored = if callboard_storage::is_initialized(&dir.join(STORE)) {

@@ -1,8 +1,10 @@
 //! Background tasks that preserve and reclaim free space on this node's disk.
 //!
-//! - The node measures its topics, for their budget ([`TopicPressure`]).
+//! - The node measures its pub/sub topics, which may use only a share of the disk
+//!   ([`TopicPressure`]).
 //! - It lists what is too large for a partition.
-//! - It keeps its [`ballast`] at the right size.
+//! - It keeps its [`ballast`] at the right size. That file reserves the space for a start on a full
+//!   disk.
 //! - While disk space is short, it compacts its store. A deletion frees nothing before that, and
 //!   RocksDB by itself compacts only while it gets writes.
 //! - While the disk is full, it pauses RocksDB's automatic compactions, which do not check whether
@@ -27,7 +29,8 @@ use callboard_storage::{CompactionSpace, DiskPlan};
 use crate::disk::STORE;
 use crate::joined_node::JoinedNode;
 
-/// The duration above which a measurement is followed by a cooldown. There may be a million shards.
+/// The duration above which a measurement is followed by a cooldown. Topics may have a million
+/// shards, and measuring them must not occupy a CPU.
 const SLOW_MEASUREMENT_THRESHOLD: Duration = Duration::from_millis(50);
 /// The cooldown after a slow measurement, as a multiple of the time above the threshold.
 const MEASUREMENT_COOLDOWN_FACTOR: u32 = 5;
@@ -108,8 +111,8 @@ impl DiskUpkeep {
                 self.disk
                     .set_retained_bytes(retained.into_iter().fold(0, u64::saturating_add));
 
-                // A measurement also takes long if the CPU is busy, and that is when the
-                // topics grow fastest.
+                // Only the time above the threshold counts: a measurement also takes long if the
+                // CPU is busy, and that is when the topics grow fastest.
                 let slow_by = clock::monotonic()
                     .saturating_since(started)
                     .saturating_sub(SLOW_MEASUREMENT_THRESHOLD);
@@ -147,10 +150,10 @@ impl DiskUpkeep {
 
         let description = if self.disk.is_full() {
             Some("the disk is full, so the copies on it take no new data")
+        } else if self.disk.has_group_out_of_space() {
+            Some("writes are refused, because too few copies have room on their disks")
         } else {
-            self.disk
-                .has_group_out_of_space()
-                .then_some("writes are refused, because too few copies have room on their disks")
+            None
         };
         let full = description.map(|description| {
             Problem::new(
@@ -190,7 +193,7 @@ impl DiskUpkeep {
         let groups = self.joined.groups();
         loop {
             clock::next_beat(COMPACTION_INTERVAL).await;
-            // A compaction begins with a flush, and a flush that fails ends the node.
+            // A compaction begins with a flush, and a flush that fails stops the node.
             let can_flush = |(free, _)| free > 2 * groups.unflushed_bytes() + FLUSH_OVERHEAD;
             if !self.disk.is_short()
                 || !free_and_total_bytes(&self.joined.local.dir).is_some_and(can_flush)

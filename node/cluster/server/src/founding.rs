@@ -2,8 +2,9 @@
 //!
 //! Such a node has a new id and no keys, but the old cluster still dials its address and gossips to
 //! it. So a node that other machines can reach listens before it bootstraps a cluster, and keeps
-//! listening while it is the only member. A contact is not proof: the node connects to the sender,
-//! and reads the members of that cluster itself. `rules` decides what follows.
+//! listening while it is the only member. Such a contact is a *claim* that the address belongs to
+//! that cluster, but not proof: the node connects to the sender, and reads the members of that
+//! cluster itself. `rules` decides what follows.
 
 mod rules;
 
@@ -51,7 +52,8 @@ const MAX_DATAGRAMS_PER_POLL: usize = 1_024;
 /// The maximum number of clusters that are logged although they do not stop the node.
 const MAX_WARNINGS: usize = 16;
 
-/// Another cluster of this name has a member at the address of this node, which has no cluster yet.
+/// A different cluster of this name has a member at the address of this node, which has no cluster
+/// yet.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "a cluster of this name runs at {at}, and expects one of its members at the address of this \
@@ -67,9 +69,11 @@ pub(crate) struct AddressClaimed {
     pub is_proven: bool,
 }
 
-/// Listens for claims before the shared store in `store_dir` bootstraps its cluster. The store's
-/// node has a port of its own, so the node beside the app does this: other machines know its port.
-/// `node_dir` is the directory of that node.
+/// Listens for claims before the shared store (the storage node of all nodes of this machine) in
+/// `store_dir` bootstraps its cluster.
+///
+/// The node beside the app, whose directory is `node_dir`, listens on the store's behalf, because
+/// other machines know its port and not the store's.
 ///
 /// # Errors
 ///
@@ -303,7 +307,8 @@ impl ClaimVerifier {
             };
         };
 
-        ClaimEvidence::from_members(&update.into_state().1, self.cluster, &self.own_addresses)
+        let (_index, peer_state) = update.into_state();
+        ClaimEvidence::from_members(&peer_state, self.cluster, &self.own_addresses)
     }
 }
 

@@ -1,7 +1,8 @@
-//! The first announcement of this node, and what its links and groups learn from gossip.
+//! Passes what gossip knows on to this node's links and Raft groups, and builds the node's first
+//! gossip announcement.
 //!
-//! They learn the addresses of the other nodes, and which leaders are dead. Gossip is a hint: both
-//! uses tolerate stale or wrong data.
+//! The links learn the addresses of the other nodes, and the groups learn which leaders are dead.
+//! Gossip is a hint: both uses tolerate stale or wrong data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,7 +43,10 @@ impl GossipSync {
     pub fn new(joined: Arc<JoinedNode>, gossip: GossipHandle) -> Self {
         let neighbours = match &joined.neighbours {
             Some(neighbours) => neighbours.watch(joined.tasks()),
-            None => watch::channel(Arc::default()).1,
+            None => {
+                let (_, always_empty) = watch::channel(Arc::default());
+                always_empty
+            }
         };
         Self {
             joined,
@@ -133,7 +137,7 @@ impl GossipSync {
 
     /// Returns the addresses of the other nodes of this cluster on this machine.
     ///
-    /// It warns once about each node of another cluster of this name, and records those in
+    /// It warns once about each node of a different cluster of this name, and records those in
     /// `warned`.
     fn machine_peers(&self, warned: &mut BTreeSet<NodeId>) -> BTreeMap<NodeId, String> {
         let neighbours = self.neighbours.borrow();
@@ -164,7 +168,7 @@ impl GossipSync {
     }
 
     /// Gives the links the addresses of all nodes. A node that is neither registered nor up is
-    /// removed: a node without data has a new id at each start.
+    /// removed, or the ids of nodes without data, which change at each start, would pile up.
     fn update_addresses(
         &self,
         view: &ClusterView,

@@ -8,6 +8,8 @@
 //!
 //! The status, the readiness probe, the moves of a drain, the metrics and the log all use this
 //! rule. It is conservative: where the evidence is missing, no node may fail.
+//!
+//! A group's *row* is its entry in the placement table: the nodes that should hold it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,9 +40,10 @@ pub enum ReplicaFlaw {
     NoRecentContact,
     /// It is missing entries that it should have by now, or has not applied them.
     Behind,
-    /// It refuses some votes.
+    /// It refuses to vote in some elections, because it has just started or has lost entries.
     Restricted,
-    /// Its disk is nearly full. A group stores only while most of its replicas have free space.
+    /// Its disk is nearly full. A group accepts new data only while most of its replicas have free
+    /// space.
     ShortDisk,
     /// Its node is about to stop.
     Stopping,
@@ -63,8 +66,8 @@ pub struct GroupHealth {
     pub group: GroupId,
     /// Whether a leader has reported.
     pub has_leader: bool,
-    /// The sets of voters, each of which needs its majority: by the leader's report, else by the
-    /// row.
+    /// The sets of voters, each of which needs its majority: as the leader reports them, or without
+    /// a leader, as the row plans them.
     pub voter_sets: Vec<BTreeSet<NodeId>>,
     pub replicas: Vec<ReplicaHealth>,
     /// Whether the nodes of a majority run. They may still be unable to serve.
@@ -79,12 +82,12 @@ pub struct GroupHealth {
 /// Whether a node has passed its readiness probe since its start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ProbeHistory {
-    /// It must first get its replicas, and also those without a vote must catch up: they may
-    /// replace a lost disk.
+    /// The node must first get its replicas. Even those without a vote must catch up, because they
+    /// may replace a lost disk.
     #[default]
     NeverReady,
-    /// It stays ready while it gets further replicas. In a move, all nodes may get some at the same
-    /// time.
+    /// The node stays ready while it gets further replicas. Otherwise a move that gives replicas to
+    /// all nodes at once would leave none ready.
     WasReady,
 }
 
@@ -94,7 +97,7 @@ pub struct ClusterHealth {
     pub groups: Vec<GroupHealth>,
     /// Nodes of which there is any recent sign: a report, a response to a leader, or gossip.
     pub running: BTreeSet<NodeId>,
-    /// Whether nodes with replicas cannot connect to each other.
+    /// Whether two nodes with replicas lack a direct connection.
     has_weak_link: bool,
 }
 
@@ -212,8 +215,8 @@ impl ClusterHealth {
         let mut rows = self.groups.iter().zip(state.placement_rows());
         let awaits_replicas = history == ProbeHistory::NeverReady
             && rows.any(|(group, (_, row))| awaits_replica(state, row, group, node));
-        // A group without its majority can block all moves for ever. The node serves meanwhile, and
-        // waits again later.
+        // A group without its majority can block all moves for ever. So meanwhile the node does not
+        // wait for its replicas, and serves.
         let waits = awaits_replicas && self.has_all_majorities();
         let flaw = self
             .readiness_flaw(node, history)
@@ -364,11 +367,13 @@ impl HealthEvidence<'_> {
             .filter(|replica| replica.is_voter && replica.flaw.is_none())
             .map(|replica| replica.node)
             .collect();
-        // A group that is about to give up voters does not promise them.
-        let spare = leader
-            .and_then(|_| spare_voters(&voter_sets, &counted))
-            .unwrap_or(0)
-            .min(planned_spare);
+        // Capped by the planned voters: those that the group is about to give up are not spare.
+        let spare = match leader {
+            Some(_) => spare_voters(&voter_sets, &counted)
+                .unwrap_or(0)
+                .min(planned_spare),
+            None => 0,
+        };
         let is_complete = leader.is_some()
             && row.is_settled()
             && replicas.iter().all(|replica| replica.flaw.is_none());
@@ -399,7 +404,12 @@ impl HealthEvidence<'_> {
             };
 
             let expected = leader.expected_index.unwrap_or(leader.last_log);
-            let since_contact = member.last_contact.filter(|_| follower.term == leader.term);
+            let is_same_term = follower.term == leader.term;
+            let since_contact = if is_same_term {
+                member.last_contact
+            } else {
+                None
+            };
             let index = member.matched.min(follower.applied);
             let has_stale_voters = is_voter && follower.voter_sets() != leader.voter_sets();
             lag_flaw(since_contact, index, expected)
@@ -451,10 +461,10 @@ impl HealthEvidence<'_> {
 
         let flaw = replica_flaw(report).or_else(|| {
             let entry = self.view.node(node)?;
-            let is_stopping = entry.presence == NodePresence::Leaving;
-            is_stopping
-                .then_some(ReplicaFlaw::Stopping)
-                .or(entry.disk_short.then_some(ReplicaFlaw::ShortDisk))
+            if entry.presence == NodePresence::Leaving {
+                return Some(ReplicaFlaw::Stopping);
+            }
+            entry.disk_short.then_some(ReplicaFlaw::ShortDisk)
         });
         flaw.or(report.is_corrupt().then_some(ReplicaFlaw::Corrupt))
     }
@@ -530,9 +540,9 @@ fn spare_voters(voter_sets: &[BTreeSet<NodeId>], nodes: &BTreeSet<NodeId>) -> Op
 
 /// Whether two nodes with replicas have no direct link.
 ///
-/// A relay may be the node that fails, and an election needs connections in both directions. No
-/// group depends on the links of a node without replicas. A node that has not responded has no
-/// replica that counts anyway.
+/// Then no node may fail: it could be the one that relays between them, and an election needs
+/// connections in both directions. No group depends on the links of a node without replicas. A node
+/// that has not responded has no replica that counts anyway.
 fn has_weak_link(reports: &BTreeMap<NodeId, StatusReport>) -> bool {
     let is_weak = |from: &StatusReport, to: &StatusReport, route: &LinkRoute| match route {
         LinkRoute::Direct => false,

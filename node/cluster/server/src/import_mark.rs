@@ -2,7 +2,7 @@
 //! data.
 //!
 //! A second import into the same cluster would bring back what the cluster has deleted since, so it
-//! skips a marked directory. The mark ends when a node uses the directory again.
+//! skips a marked directory. The mark becomes invalid when a node uses the directory again.
 //!
 //! Redis and files cannot be marked, so their marks are keys in the cluster ([`bucket`]).
 //! `run --check` contacts no cluster. For it, a data directory has a record of the stores that were
@@ -88,11 +88,17 @@ pub fn redis_imports(directory: &Path) -> Vec<String> {
 /// record only controls a warning.
 pub fn record_redis_import(directory: &Path, store: &str, is_imported: bool) {
     let mut stores = redis_imports(directory);
-    if stores.iter().any(|existing| existing == store) != is_imported {
-        stores.retain(|existing| existing != store);
-        stores.extend(is_imported.then(|| store.to_owned()));
-        let _ = fs::write(directory.join(REDIS_IMPORTS_FILE), stores.join("\n"));
+    let was_imported = stores.iter().any(|existing| existing == store);
+    if was_imported == is_imported {
+        return;
     }
+
+    if is_imported {
+        stores.push(store.to_owned());
+    } else {
+        stores.retain(|existing| existing != store);
+    }
+    let _ = fs::write(directory.join(REDIS_IMPORTS_FILE), stores.join("\n"));
 }
 
 #[cfg(test)]

@@ -10,7 +10,10 @@
 //! ```
 //!
 //! A node that has data belongs to the cluster of that data. Before a node bootstraps a cluster, it
-//! listens for an older one that has a member at its address (`founding`).
+//! listens for an older one that has a member at its address. Such a cluster *claims* the address
+//! (`founding`).
+//!
+//! The *shared store* is one storage node that all nodes of a machine use (`shared_store`).
 
 use std::path::Path;
 use std::time::Duration;
@@ -68,7 +71,7 @@ pub enum JoinMode<'a> {
 }
 
 /// The nodes of this machine have a cluster whose data is in their own directories. A shared store
-/// would make another cluster of the same name.
+/// would make a second cluster of the same name.
 #[derive(Debug, thiserror::Error)]
 #[error("a cluster of this name runs on this machine, with data directories of its own")]
 pub(crate) struct OtherCluster;
@@ -239,7 +242,8 @@ impl ClusterJoin<'_> {
 
         loop {
             if others().next().is_none() && !self.former_members.is_empty() {
-                // The user may have started them together with this node.
+                // Wait for the former members: the user may have started them together with this
+                // node.
                 tracing::info!(
                     nodes = ?self.former_members,
                     "this machine has data of a cluster of this name: waiting for its nodes, \
@@ -292,8 +296,8 @@ impl ClusterJoin<'_> {
             Some(neighbours) => Some(neighbours.lock_forming(FORMING_TIMEOUT).await?),
             None => None,
         };
-        // This is the same rule as when the store was taken. Otherwise this process would take it
-        // again and again.
+        // This must be the same check as when the process took the store's lock. Otherwise it would
+        // take the lock and fail here again and again.
         anyhow::ensure!(directory.other_clusters().is_empty(), OtherCluster);
 
         self.secure_links(KeySource::Bootstraps)?;
@@ -398,15 +402,15 @@ impl ClusterJoin<'_> {
                 .bootstrap_with_id(cluster, self.settings.clone(), record, clock::wall());
         created.await.context("make the cluster")?;
 
-        // This comes before any node joins. After that, this node may need another vote to commit
-        // its own log.
+        // Flush before any node joins. Later, a restart could need another node's vote to commit
+        // these entries again.
         self.groups().flush().await.context("make the cluster")?;
         self.adopt_identity();
         Ok(())
     }
 
-    /// Publishes the node's entry, with its cluster, on this machine, and then releases the forming
-    /// lock.
+    /// Publishes the node's entry, with its cluster, on this machine, and then releases the lock
+    /// that lets one local node at a time create the cluster.
     fn register_locally(&self, guard: Option<FormingGuard>) -> anyhow::Result<()> {
         self.adopt_identity();
         self.local.publish_entry(&self.entry())?;

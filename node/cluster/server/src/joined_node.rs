@@ -55,7 +55,8 @@ impl JoinedNode {
     ///
     /// # Errors
     ///
-    /// The cluster refuses the node, or the data is of another cluster. The store is closed then.
+    /// The cluster refuses the node, or the data belongs to a different cluster. The store is
+    /// closed then.
     pub async fn join(local: LocalNode, mode: JoinMode<'_>) -> anyhow::Result<Self> {
         let groups = local.store.groups.clone();
         match Self::find_cluster(local, mode).await {
@@ -81,17 +82,18 @@ impl JoinedNode {
 
         let node = local.store.node;
         let expect = local.config.bootstrap.expect;
-        let bootstrap =
-            match local.store.groups.needs_cluster() && local.former_membership.is_none() {
-                true => ClusterBootstrap::open(
-                    &local.dir,
-                    node,
-                    expect,
-                    &local.config.node_name,
-                    &address.peer,
-                )?,
-                false => None,
-            };
+        let is_new_node = local.store.groups.needs_cluster() && local.former_membership.is_none();
+        let bootstrap = if is_new_node {
+            ClusterBootstrap::open(
+                &local.dir,
+                node,
+                expect,
+                &local.config.node_name,
+                &address.peer,
+            )?
+        } else {
+            None
+        };
         let mut join = ClusterJoin {
             local: &local,
             mode,
@@ -112,7 +114,9 @@ impl JoinedNode {
                 .keyring
                 .refresh_while(&local.peers, join.join_if_claimed())
                 .await?;
-        join.bootstrap = bootstrap.as_ref().filter(|_| !has_joined);
+        if !has_joined {
+            join.bootstrap = bootstrap.as_ref();
+        }
         let bootstrap_handlers = join
             .bootstrap
             .map(|bootstrap| serve_bootstrap(&local, bootstrap))
@@ -228,12 +232,11 @@ fn open_neighbours(config: &Config) -> anyhow::Result<Option<LocalNodes>> {
     ))
 }
 
-/// Ends permissive mode if the cluster has keys, and warns if the peer port is unprotected.
+/// Stops accepting unencrypted links if the cluster has keys, and warns if the peer port is
+/// unprotected.
 fn finish_link_security(local: &LocalNode) {
-    if let Some(secured) = local
-        .peers
-        .secured()
-        .filter(|_| local.store.groups.meta().state().keys.is_some())
+    if let Some(secured) = local.peers.secured()
+        && local.store.groups.meta().state().keys.is_some()
     {
         secured.end_permissive();
     }
@@ -260,8 +263,8 @@ fn resume_membership(local: &LocalNode, mode: JoinMode<'_>) -> anyhow::Result<()
         ..peers.identity().as_ref().clone()
     });
 
-    // Nodes beside the shared store join again at each start, and find there what they need for
-    // that.
+    // The gateways that use this machine's shared store do not count as other members: they join
+    // again at each start, and find the token for that in the store's directory.
     let local_address = state
         .nodes
         .get(&node)

@@ -11,12 +11,12 @@
 //! continue meanwhile.
 //!
 //! A node stores nothing before its cluster has accepted it, and one node does not give keys to a
-//! cluster of several (`may_set_first_keys`). So a node that was started with mTLS by mistake is as
-//! before when it starts without.
+//! cluster of several (`may_set_first_keys`). So a node that was started with mTLS by mistake can
+//! simply be restarted without it.
 //!
 //! With `--mtls-permissive`, a node of a cluster without keys also talks to nodes that do not
-//! encrypt. Such a cluster gets its keys only when all its nodes encrypt, so they do not cross the
-//! network in plain text. They end that mode.
+//! encrypt. Such a cluster gets its keys only when all its nodes encrypt, so that the keys do not
+//! cross the network in plain text. Permissive mode ends when they arrive.
 //!
 //! The join token is in a file of the data directory that only the node's user can read.
 //! `callboard token` prints it from there, and other nodes of this user on this machine read it, so
@@ -185,13 +185,13 @@ impl Keyring {
         }
 
         let found = match source {
-            // The node's own file may be of another cluster, so it does not decide whether links
-            // are encrypted.
+            // The node's own token file may be from a different cluster, so it must not switch
+            // encryption on: it is read only if a token is configured anyway.
             KeySource::Joins { local_token } => {
                 local_token.or_else(|| config.token.and_then(|_| read_token(file).ok().flatten()))
             }
-            // An earlier start ended before the cluster had keys. Beside other nodes, the file does
-            // not say that they agreed.
+            // An earlier start may have written a token and ended before the cluster had keys. Only
+            // a sole member resumes with it: the file does not prove that other members agreed.
             KeySource::Restarts { alone: true } if keys.is_none() && config.token.is_none() => {
                 read_token(file)?
             }
@@ -233,7 +233,8 @@ impl Keyring {
         }
         match self.adopt_keys(keys)? {
             Some(material) => Ok(Some(SecuredLinks::new(material))),
-            // The file may hold the token of an earlier cluster, which other nodes would use.
+            // Remove the token file: it may be from an earlier cluster, and other nodes would use
+            // it.
             None => match std::fs::remove_file(file) {
                 Ok(()) => Ok(None),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -245,16 +246,20 @@ impl Keyring {
     /// Writes the join token into its file. Call this only if the cluster has accepted the token:
     /// the node has joined with it, or is the only member. `keys` are those of the cluster.
     pub fn store_token(&self, keys: Option<&ClusterSecrets>) -> anyhow::Result<()> {
-        // A cluster without keys takes a permissive node in, whatever its token is.
+        // A cluster without keys admits a permissive node whatever its token is, so the token is
+        // not confirmed.
         if keys.is_none() && self.inner.held.lock().is_permissive {
             return Ok(());
         }
 
         let first = self.inner.held.lock().tokens.first().copied();
         let token = keys.and_then(|keys| keys.token).or(first);
-        let Some(token) = token.filter(|_| !self.uses_certificate_files()) else {
+        let Some(token) = token else {
             return Ok(());
         };
+        if self.uses_certificate_files() {
+            return Ok(());
+        }
 
         let line = format!("{}\n", token::encode(&token));
         write_secret(&self.inner.file, line.as_bytes())
@@ -275,13 +280,10 @@ impl Keyring {
     /// Returns the secrets for gossip. The first one signs outgoing messages.
     fn gossip_secrets(&self, keys: Option<&ClusterSecrets>) -> Vec<[u8; 32]> {
         let (ring, admitted) = self.ring(keys);
-        let open = self
-            .inner
-            .held
-            .lock()
-            .non_secret_gossip_key
-            .filter(|_| keys.is_none());
-        open.into_iter()
+        let non_secret = self.inner.held.lock().non_secret_gossip_key;
+        let non_secret = if keys.is_none() { non_secret } else { None };
+        non_secret
+            .into_iter()
             .chain(
                 ring[..admitted]
                     .iter()
@@ -307,7 +309,7 @@ impl Keyring {
 
     /// Returns the secrets that this node has, best first, and how many of them other nodes may use
     /// to connect to it. Where the cluster has keys, a token that the node was given serves only
-    /// its own connections.
+    /// the connections that it dials.
     fn ring(&self, keys: Option<&ClusterSecrets>) -> (Vec<ClusterSecret>, usize) {
         let cluster_secrets = keys
             .into_iter()
@@ -330,21 +332,20 @@ impl Keyring {
         let (ring, admitted) = self.ring(keys);
         self.inner.gossip.replace(self.gossip_secrets(keys));
 
-        let material = match self.uses_certificate_files() || ring.is_empty() {
-            true => None,
-            false => {
-                if keys.is_some() {
-                    self.store_token(keys)?;
-                }
-                let now = clock::wall();
-                self.inner.held.lock().issued_at = now;
-                Some(TlsMaterial::from_ring(
-                    &ring,
-                    admitted,
-                    &self.inner.name,
-                    now,
-                )?)
+        let material = if self.uses_certificate_files() || ring.is_empty() {
+            None
+        } else {
+            if keys.is_some() {
+                self.store_token(keys)?;
             }
+            let now = clock::wall();
+            self.inner.held.lock().issued_at = now;
+            Some(TlsMaterial::from_ring(
+                &ring,
+                admitted,
+                &self.inner.name,
+                now,
+            )?)
         };
 
         self.inner
@@ -383,6 +384,8 @@ impl Keyring {
                 Some(keys) if keys.token.is_some() || self.uses_certificate_files() => {
                     self.refresh_and_renew_links(&secured, keys, &peers).await
                 }
+                // The switch to mTLS has to wait. Keep the certificate valid, and warn with the
+                // reason.
                 None if blocker.is_some() => {
                     let keyring = self.clone();
                     let secured = secured.clone();
@@ -415,7 +418,8 @@ impl Keyring {
                         proposed = self.propose_keys(&meta, version, token) => proposed,
                     };
                     match proposed {
-                        // Another node has set the keys first.
+                        // `StaleKeys` means that another node has set the keys first, which is as
+                        // good.
                         Ok(()) | Err(Error::Rejected(MetaRejection::StaleKeys { .. })) => Ok(()),
                         Err(error) => Err(error.into()),
                     }
@@ -452,10 +456,9 @@ impl Keyring {
         let keys = keys.clone();
         let refreshing = spawn_blocking(move || {
             let result = keyring.refresh_certificate(&secured, Some(&keys));
-            secured
-                .renewals()
-                .failed
-                .fetch_add(u64::from(result.is_err()), Ordering::Relaxed);
+            if result.is_err() {
+                secured.renewals().failed.fetch_add(1, Ordering::Relaxed);
+            }
             result
         });
         let check = refreshing.await??;
@@ -463,9 +466,10 @@ impl Keyring {
         if check.renew_links {
             peers.renew();
         }
-        check
-            .warning
-            .map_or(Ok(()), |warning| Err(anyhow::Error::msg(warning)))
+        match check.warning {
+            Some(warning) => Err(anyhow::Error::msg(warning)),
+            None => Ok(()),
+        }
     }
 
     /// Runs `joining`, which ends when the node is in its cluster, and keeps the certificate valid
@@ -476,9 +480,8 @@ impl Keyring {
             if let Ok(joined) = tokio::time::timeout(POLL_INTERVAL, &mut joining).await {
                 return joined;
             }
-            if let Some(Err(error)) = peers
-                .secured()
-                .map(|secured| self.refresh_certificate(&secured, None))
+            if let Some(secured) = peers.secured()
+                && let Err(error) = self.refresh_certificate(&secured, None)
             {
                 tracing::debug!("the certificate of this node is not replaced: {error:#}");
             }
@@ -497,9 +500,10 @@ impl Keyring {
         let has_new_keys = version != *self.inner.version.borrow();
         let (dropped_tokens, is_old) = {
             let mut held = self.inner.held.lock();
-            let dropped_tokens = held.has_latest_keys
-                && keys.is_some()
-                && !std::mem::take(&mut held.tokens).is_empty();
+            let dropped_tokens = held.has_latest_keys && keys.is_some() && !held.tokens.is_empty();
+            if dropped_tokens {
+                held.tokens = Vec::new();
+            }
             // The distance in either direction, because the clock may have been set back.
             let age = now
                 .saturating_since(held.issued_at)
@@ -566,7 +570,7 @@ impl Keyring {
         })
     }
 
-    /// Gives the cluster keys of this version and another join token, and waits until this node
+    /// Gives the cluster keys of this version and a new join token, and waits until this node
     /// uses them.
     pub async fn rotate(&self, meta: &MetaClient, version: u64) -> Result<(), Error> {
         self.propose_keys(meta, version, token::generate()).await?;
@@ -603,7 +607,7 @@ impl Keyring {
 
 /// The result of checking the keys and the certificate.
 struct KeyCheck {
-    /// Whether links have to be opened again, with another certificate.
+    /// Whether links have to be opened again, with a new certificate.
     renew_links: bool,
     /// What is wrong with the certificate files.
     warning: Option<String>,

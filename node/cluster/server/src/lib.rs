@@ -18,14 +18,16 @@
 //!   member          phase 3, the running member: gossip, and the jobs below
 //!     handlers        the requests of other nodes
 //!     gossip_sync     what the links and the groups learn from gossip
-//!     registration    keeps this node's row in the registry of the cluster
-//!     second_cluster  stops a sole member whose address belongs to another cluster
+//!     registration    keeps this node's record in the meta group up to date
+//!     second_cluster  stops a sole member whose address belongs to a different cluster
 //!     departure       takes this node out, or a dead one
 //!     operators       the tokens of operators
 //!     key_rotation    changes the keys of the cluster
 //!     status          the cluster as operators see it
 //!     upgrade         switches the protocol of a later version on
-//!     disk_upkeep     measures topics, keeps the ballast, and compacts while disk space is low
+//!     disk_upkeep     measures topics, reserves space, and compacts while disk space is low
+//!     outgrown        lists buckets, shards and actors that are too large for a partition
+//!     disk_usage      measures the data directory on request
 //!     short_disks     moves leadership off a full or hanging disk, if others are healthier
 //!     clocks          a node whose clock is wrong owns nothing
 //!     placement       plans and carries out the placement table, and hands groups over
@@ -81,8 +83,8 @@
 //!    planned move, and commits the split before its next claim.
 //! 3. `raft/src/state/fork.rs`: each replica writes the child's few system rows. The halves share
 //!    the rest.
-//! 4. `raft/src/group/children.rs`: flushes, opens the child and elects its leader. Both halves
-//!    claim, seal, and inherit their turns.
+//! 4. `raft/src/group/children.rs`: flushes, opens the child and elects its leader. The owners of
+//!    both halves claim them, wait for old leases to end, and inherit their turns.
 //! 5. `raft/machine/src/meta/split.rs`: the child gets its row in the table.
 //!
 //! # Placement
@@ -93,8 +95,8 @@
 //!
 //! # Guarantees
 //!
-//! - "one may fail" and "ready" count only replicas that have acknowledged recently, are nearly
-//!   current, may vote, and whose disks sync (`health.rs`).
+//! - The statuses "one may fail" and "ready" count only replicas that have acknowledged recently,
+//!   are nearly current, may vote, and whose disks sync (`health.rs`).
 //! - After a recovery the older history is refused (`recovery.rs`,
 //!   `node/cluster/network/src/peer/hello.rs`).
 //! - A corrupt replica claims nothing while an intact one can; if it cannot apply, it stays a

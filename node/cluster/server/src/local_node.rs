@@ -3,6 +3,9 @@
 //! The node's id, its store and what earlier recoveries have left lie in the data directory. An
 //! open store blocks that directory, so the later phases close it when they fail
 //! (`JoinedNode::join`, `StartingMember::start`).
+//!
+//! The node also publishes an *entry*: a file by which commands and the other nodes of this machine
+//! find it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -73,7 +76,7 @@ pub struct LocalNode {
     pub config: Arc<Config>,
     /// The node's data directory.
     pub dir: PathBuf,
-    /// The node's membership before a reset, if this start follows one.
+    /// The node's membership from before it set a corrupt store aside, if this start follows that.
     pub(crate) former_membership: Option<FormerMembership>,
     pub(crate) store: OpenedStore,
     /// The links to other nodes, and the identity that this node presents on them.
@@ -96,8 +99,9 @@ pub struct LocalNode {
 impl LocalNode {
     /// Registers the node on this machine, and opens its store and links.
     ///
-    /// `read_notes` gets the directory of the notes about the app. They may be large, so it runs on
-    /// a blocking thread while the store opens. Its result is returned beside the node.
+    /// `read_notes` gets the directory in which the node records what it has given to its app.
+    /// Those notes may be large, so it runs on a blocking thread while the store opens. Its result
+    /// is returned beside the node.
     ///
     /// # Errors
     ///
@@ -128,10 +132,9 @@ impl LocalNode {
         let keyring = Keyring::new(&config, dir)?;
         let marks = RecoveryMarks::read(dir)?;
 
-        anyhow::ensure!(
-            !corrupt_data::decide_requested_reset(dir, &peers, &keyring, &process.shutdown).await?,
-            "its data was damaged when it ended"
-        );
+        let must_restart =
+            corrupt_data::decide_requested_reset(dir, &peers, &keyring, &process.shutdown).await?;
+        anyhow::ensure!(!must_restart, "its data was damaged when it ended");
 
         let reading = spawn_blocking(move || read_notes(app_dir, age));
         let opening = open_store(
@@ -191,8 +194,8 @@ impl LocalNode {
     /// Refuses links from other users of this machine if tokens are required. `secret` is that of
     /// the operators' tokens.
     ///
-    /// This keeps no user out if other machines can connect as well. Then only `DAPR_API_TOKEN`
-    /// enables it.
+    /// If other machines can reach the peer port, the check gives no real protection. Then only
+    /// `DAPR_API_TOKEN` enables it.
     pub(crate) fn guard_links(&self, secret: Option<&OperatorSecret>) {
         let config = &self.config;
         let requires_tokens = secret.is_some() || config.wants_operator_token();
@@ -209,7 +212,8 @@ impl LocalNode {
             Some(registration) if !self.config.standalone => registration
                 .update(entry)
                 .context("show this node to others on this machine"),
-            // Commands find the storage nodes of a gateway by the cluster's id.
+            // A standalone node publishes its cluster, but no address: commands find the storage
+            // nodes of a gateway by the cluster's id.
             Some(registration) => {
                 let published = LocalEntry {
                     cluster: entry.cluster,

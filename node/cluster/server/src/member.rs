@@ -67,7 +67,7 @@ pub struct ClusterMember {
     pub operator_tokens: Arc<OperatorTokens>,
     /// The client that queries all nodes for their in-memory state.
     pub queries: NodeQueryClient,
-    /// This node's row in the registry of the cluster, as of its start.
+    /// This node's record in the *registry*, the meta group's list of nodes, as of its start.
     record: NodeRecord,
     leadership: GroupLeadership,
     departure: NodeDeparture,
@@ -92,7 +92,8 @@ impl StartingMember {
     ///
     /// # Errors
     ///
-    /// Another cluster claims the node's address, or `start_parts` fails. The store is closed then.
+    /// A different cluster has a member at the node's address, or `start_parts` fails. The store is
+    /// closed then.
     pub async fn start<T>(
         joined: JoinedNode,
         start_parts: impl FnOnce(Self) -> anyhow::Result<T>,
@@ -397,8 +398,8 @@ impl ClusterMember {
         self.surveyor.unready_reason(limit).await
     }
 
-    /// Gives the cluster new keys and a new join token, and returns their version. The last keys
-    /// stay valid until the next change.
+    /// Gives the cluster new keys and a new join token, and returns their version. The previous
+    /// keys stay valid until the next change.
     ///
     /// # Errors
     ///
@@ -482,7 +483,7 @@ impl ClusterMember {
         self.departure.remaining()
     }
 
-    /// Removes a gateway that stops from the registry, within `limit`. A storage node stays
+    /// Removes this node from the registry if it is a gateway, within `limit`. A storage node stays
     /// registered.
     pub async fn unregister(&self, limit: Duration) {
         self.departure.unregister(limit).await;
@@ -496,8 +497,8 @@ impl ClusterMember {
         self.gossip
             .publish(|local_node| local_node.phase = AnnouncedPhase::Draining);
         if !self.is_alone() {
-            // Until a node knows this, it hands partitions back to this one, and leaves its
-            // activations here.
+            // Wait for the announcement to spread. A node that has not heard it would hand
+            // partitions back to this one, and leave its activations here.
             tokio::time::sleep(GOSSIP_PROPAGATION_DELAY.min(limit / 4)).await;
         }
 
@@ -544,8 +545,8 @@ impl ClusterMember {
             .any(|report| report.node != local_node && report.presence == NodePresence::Up)
     }
 
-    /// Stops the groups, after the tasks have ended. The store is closed when the returned
-    /// reference is dead.
+    /// Stops the groups, after the tasks have ended. The store is closed once the returned
+    /// reference can no longer be upgraded.
     pub(crate) async fn close(self) -> Weak<dyn StateDb> {
         let store = self.joined.local.store.clone();
         store.owners.clear();

@@ -1,5 +1,5 @@
-//! What this node writes into the meta group: its own row, and the settings of a cluster that it
-//! bootstraps.
+//! What this node writes into the meta group: its row in the list of nodes, and the settings of a
+//! cluster that it bootstraps.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,8 +61,8 @@ pub fn node_record(config: &Config, groups: &Groups, node: NodeId, address: Stri
 ///
 /// # Errors
 ///
-/// The copy is far behind, or the planner has removed the row at once, because it had decided that
-/// before.
+/// The copy is far behind, or the placement planner has removed the row at once, by an earlier
+/// decision.
 pub async fn wait_for_row(meta: &MetaClient, node: NodeId, node_start: u64) -> Result<(), Elapsed> {
     let has_row = |state: &Arc<MetaState>| {
         state
@@ -84,7 +84,8 @@ pub fn secret_after(version: u64) -> OperatorSecret {
     }
 }
 
-/// Refuses data of another cluster. Flags do not change what was fixed when the cluster was made.
+/// Refuses data of a different cluster. Flags do not change what was fixed when the cluster was
+/// made.
 pub fn check_settings(state: &MetaState, config: &Config) -> anyhow::Result<()> {
     let settings = state
         .settings
@@ -144,13 +145,15 @@ pub fn cluster_settings(config: &Config) -> ClusterSettings {
     }
 }
 
-/// Whether a node that started later runs with the role, name and address of this one. That node
-/// began with an empty data directory, because the data was lost or corrupt. So this one does not
-/// come back, and no group waits for it. Gossip may not have noticed yet that its process has
-/// ended.
+/// Whether `node` has a successor: a live node that started later with the same role, name and
+/// address.
 ///
-/// If both have replicas of one group, both have their data. Then they were restarted in a
-/// different order, and one of them got the port or address that the other one had before.
+/// The successor began with an empty data directory, because the data was lost or corrupt. So
+/// `node` does not come back, and no group waits for it, even if gossip has not noticed its end
+/// yet.
+///
+/// A node that shares a group with `node` is not a successor. Both have their data: they were
+/// restarted in a different order, and one got the port or address that the other had before.
 pub fn is_replaced(state: &MetaState, node: NodeId, is_live: impl Fn(NodeId) -> bool) -> bool {
     let Some(record) = state
         .nodes

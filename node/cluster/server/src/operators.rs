@@ -1,14 +1,15 @@
-//! The tokens of operators: one that may do everything, and one that may only read.
+//! The tokens with which operators use the cluster API: one that may do everything, and one that
+//! may only read.
 //!
 //! A node that wants them (`Config::wants_operator_token`) registers with the cluster's secret, or
 //! with a new one if the cluster has none. As long as such a node is registered, all nodes require
-//! the tokens: an app could otherwise use the node that does not. Each node derives both tokens
-//! from the secret. A storage node keeps them in files that only its user can read. Commands find
-//! them there, also while the cluster has no majority. A gateway has no such files, because it runs
-//! beside an app or faces the outside.
+//! the tokens: an app could otherwise simply call a node that does not require them. Each node
+//! derives both tokens from the secret. A storage node keeps them in files that only its user can
+//! read. Commands find them there, also while the cluster has no majority. A gateway has no such
+//! files, because it runs beside an app or faces the outside.
 //!
-//! Every member can read the secret. So a node also refuses links of other users of its machine,
-//! unless encrypted links decide who is a member.
+//! Every member can read the secret. So a node also refuses links from other OS users of its
+//! machine, unless encrypted links decide who is a member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -192,10 +193,11 @@ impl OperatorTokens {
     /// Returns the secret whose tokens this node must require, if any.
     fn required_secret(&self) -> Option<OperatorSecret> {
         let state = self.joined.meta.state();
-        state
-            .operator_secret
-            .or(self.own_secret)
-            .filter(|_| self.own_secret.is_some() || state.wants_operator_token())
+        let is_required = self.own_secret.is_some() || state.wants_operator_token();
+        if !is_required {
+            return None;
+        }
+        state.operator_secret.or(self.own_secret)
     }
 
     fn node_role(&self) -> StoredRole {
@@ -221,7 +223,8 @@ impl OperatorTokens {
         let local = &self.joined.local;
         local.guard_links(secret.as_ref());
 
-        let on_disk = secret.filter(|_| self.node_role() == StoredRole::Storage);
+        let is_storage = self.node_role() == StoredRole::Storage;
+        let on_disk = if is_storage { secret } else { None };
         let written = OperatorRole::ALL.into_iter().try_for_each(|role| {
             let file = role.token_file(&local.dir);
             let line = on_disk.map(|secret| derive_token(role, &secret) + "\n");

@@ -1,7 +1,8 @@
 //! What placement needs from the part that serves the partitions.
 //!
-//! This crate decides which node leads a partition. An owner on that node serves it, and must
-//! finish before it moves.
+//! This crate decides which node leads a partition. An owner on that node serves it, and must end
+//! its epoch before the leadership moves. The actors block implements this trait, so this crate
+//! does not depend on it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ pub trait LocalOwners: Send + Sync {
     /// The epoch in which this node serves the partition, or `None` if it does not serve it.
     fn epoch(&self, partition: PartitionId) -> Option<Epoch>;
 
-    /// The number of due reminders that wait for a permit, by type.
+    /// The number of due reminders that the concurrency limit holds back, by actor type.
     fn waiting_reminders(&self) -> BTreeMap<String, u64>;
 
     /// Whether a turn runs in any partition.

@@ -1,6 +1,6 @@
 //! Doubles the partitions on the request of an operator, while the cluster serves.
 //!
-//! One command raises the target. The planner then splits one partition after the other
+//! One command raises the target. The placement planner then splits one partition after the other
 //! (`placement/splits.rs`), and every later leader of the meta group continues that work.
 
 use std::time::Duration;

@@ -1,8 +1,10 @@
 //! Carries out the placement table: which replicas this node holds, and to which nodes the groups
 //! that it leads move.
 //!
-//! Five loops do this. The table and the groups are all their state, so the next leader reads the
-//! same table and continues.
+//! The table has one *row* per Raft group, which lists the nodes that should hold it.
+//!
+//! Five loops do the work. The table and the groups are all their state, so the next leader reads
+//! the same table and continues.
 //!
 //! - `replicas`: every node takes and drops replicas, as the rows say.
 //! - `driver`: the leader of a group takes the next step towards its row.
@@ -12,6 +14,9 @@
 //!
 //! [`GroupLeadership`] hands groups over: for the driver, and for a node that drains, stops, or has
 //! a bad clock or disk.
+//!
+//! Helpers: `rows` converts to the types of the core crate, `gossiped` reads the gossip view,
+//! `backoff` spaces out hand-overs, and `changes` waits between rounds.
 
 mod backoff;
 mod changes;

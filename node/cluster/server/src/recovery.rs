@@ -4,11 +4,12 @@
 //! (`coordinator`, `losses`), and sends the same recovery to every surviving node. Each writes it
 //! to its data directory (`proposal`) and restarts. At that start each group without a majority
 //! continues with its most recent replica. Then one node removes the lost nodes from the placement
-//! table and the registry (`settle`), and the planner gives the groups new replicas as usual.
+//! table and the list of nodes (`settle`), and the planner gives the groups new replicas as usual.
 //!
 //! # Why there are never two histories
 //!
-//! The lost nodes may be alive behind a broken network. They have the old recovery generation: a
+//! The lost nodes may be alive behind a broken network. Each recovery raises a number, the
+//! *recovery generation*, which nodes keep on disk (`marks`). The lost nodes have the old one: a
 //! node that has taken part in the recovery refuses them, and a node that sees a higher generation
 //! than its own stops (`generation`) and does not start again. Two independent recoveries have
 //! different generations, because each uses the time at which it begins.

@@ -1,4 +1,4 @@
-//! This node's row in the registry of the cluster.
+//! Keeps this node in the *registry*, here the meta group's list of the cluster's nodes.
 //!
 //! A node that holds data stays registered while it is down, because its replicas may come back. A
 //! gateway holds none: it removes itself from the registry when it stops (`departure`), and the
@@ -23,6 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub async fn register(joined: Arc<JoinedNode>, record: NodeRecord, departure: NodeDeparture) {
     let meta = &joined.meta;
     let node = joined.node();
+    // Without a configured role, `StartNode` keeps the role that the cluster has stored.
     let mut command = match joined.local.config.role {
         Some(_) => MetaCommand::PutNode {
             node,

@@ -1,9 +1,9 @@
 //! Changes the number of replicas of each partition while the cluster serves requests.
 //!
-//! One command changes the setting. The planner then changes the rows a few at a time, as it does
-//! when a node joins, and every later leader of the meta group continues that work. The meta group
-//! and the registry do not follow the setting: they have five voters as soon as there are five
-//! storage nodes.
+//! One command changes the setting. The planner then changes the placement of a few partitions at a
+//! time, as it does when a node joins, and every later leader of the meta group continues that
+//! work. The meta group and the service registry do not follow the setting: they have five voters
+//! as soon as there are five storage nodes.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -152,7 +152,8 @@ impl LocalReporter {
             ..base
         };
 
-        // Once the check of the data has listed the corruption, its advice is more exact.
+        // Add the generic corruption problem only until the data check has listed its own, whose
+        // advice is more exact.
         if !report.is_corrupt() {
             report.problems.extend(base.problems);
         }
@@ -198,8 +199,8 @@ pub fn local_report(groups: &Groups, owners: &dyn LocalOwners) -> StatusReport {
     }
 }
 
-/// Builds the problem of a node that has found corruption. Its replicas of `witnesses` apply no
-/// writes.
+/// Builds the problem of a node that has found corruption. `witnesses` are the groups whose replica
+/// here still votes, but applies no writes.
 pub fn corruption_problem(witnesses: &BTreeSet<GroupId>, advice: &str) -> Problem {
     const SUMMARY: &str = "data on disk is damaged, so its copies do not count";
     let stopped = match (witnesses.first(), witnesses.len()) {

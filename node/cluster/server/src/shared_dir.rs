@@ -1,5 +1,8 @@
 //! The directory of the shared store: its lock, the processes that use it, and why this one cannot
 //! reach it.
+//!
+//! The *shared store* is one storage node for all nodes of a machine (`shared_store`). It runs in
+//! the process that has the lock, its *holder*.
 
 mod unshared_data;
 
@@ -103,7 +106,8 @@ impl SharedStoreDirectory {
 
     /// Returns the nodes of clusters that do not use the shared store.
     pub(crate) fn other_clusters(&self) -> Vec<LocalEntry> {
-        // A node that wants to use the store may route for another cluster, but has no data of it.
+        // Skip the processes that want to use the store: they may be gateways of a different
+        // cluster, but hold none of its data.
         let users: Vec<u32> = self.users.peers().iter().map(|user| user.pid).collect();
         let is_other = |entry: &LocalEntry| {
             entry.cluster.is_some() && !entry.uses_shared_store && !users.contains(&entry.pid)

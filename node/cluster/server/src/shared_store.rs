@@ -3,8 +3,9 @@
 //!
 //! A developer starts different services each day. If each node kept its own data, some would be
 //! missing on most days. So one process *holds* the store, which means that it has the lock, and
-//! the others send their requests to it. When the holder ends, another process takes over. The
-//! store has no replicas, because copies on one disk would protect nothing.
+//! the others send their requests to it. When the holder ends, another process takes over; those
+//! that are ready to are *takers*. The store has no replicas, because copies on one disk would
+//! protect nothing.
 //!
 //! The store has a node of its own (`store_node`). Its id is in the store's directory, so it is the
 //! same in whichever process it runs. The node beside an app keeps its own id, its app's instances
@@ -25,8 +26,8 @@
 //! free, even if that process is stopping.
 //!
 //! Other machines reach the store only in a process that listens for them (`--advertise`). So such
-//! a process comes first when the store is free. If nodes of other machines are in the cluster, it
-//! also gets it from another holder.
+//! a process comes first when the store is free. If nodes of other machines are in the cluster, a
+//! holder that they cannot reach even hands the store over to it.
 
 mod other_machines;
 mod store_node;
@@ -198,7 +199,8 @@ impl SharedStore {
     /// Returns the reason if they are not.
     pub async fn unready_reason(&self, limit: Duration) -> Option<&'static str> {
         let node = self.node()?;
-        // The store cannot close while its node is in use here, and calls wait until it has closed.
+        // Let go of the node as soon as it begins to close: this reference would keep the store
+        // open, and calls wait until it has closed.
         let closes = async {
             while self.node().is_some() {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -311,7 +313,7 @@ impl SharedStore {
         };
         let _ = tokio::time::timeout(limit, others_end).await;
 
-        // Without other users, the app of a turn that still runs has ended.
+        // Without other users, no turn is worth waiting for: its app has ended.
         let now = clock::monotonic();
         let is_used = !self.inner.directory.users.peers().is_empty();
         let turn_deadline = if is_used {
@@ -391,7 +393,7 @@ impl SharedStore {
                          own: this node routes for it, and its app's data lies there"
                     );
                     self.inner.directory.record_unshared_data();
-                    // It never takes the store from now on, so no holder must wait for that.
+                    // This process will never take the store, so no holder must wait for it.
                     *self.inner.taker.lock() = None;
                     return None;
                 }
@@ -488,7 +490,8 @@ impl SharedStore {
             if better_holder(&self.inner.entry, &self.successors(), offered).is_some() {
                 return;
             }
-            if !std::mem::replace(&mut has_warned, true) {
+            if !has_warned {
+                has_warned = true;
                 tracing::warn!(
                     "nodes on other machines cannot reach the data in the shared store: no \
                      process that could hold it was started with --advertise. Start a node with \
@@ -534,17 +537,15 @@ impl SharedStore {
             };
             let now = clock::monotonic();
             match reason {
-                Some((reason, grace_period))
-                    if now.saturating_since(*unreachable_since.get_or_insert(now))
-                        >= grace_period =>
-                {
-                    self.report_trouble(reason);
+                Some((reason, grace_period)) => {
+                    let since = *unreachable_since.get_or_insert(now);
+                    if now.saturating_since(since) >= grace_period {
+                        self.report_trouble(reason);
+                    }
                 }
-                Some(_) => {}
                 None => {
-                    if unreachable_since.take().is_some()
-                        && !self.inner.directory.holder.peers().is_empty()
-                    {
+                    let was_unreachable = unreachable_since.take().is_some();
+                    if was_unreachable && !self.inner.directory.holder.peers().is_empty() {
                         self.inner.trouble.send_replace(None);
                     }
                 }
@@ -556,7 +557,7 @@ impl SharedStore {
 /// Registers a node that uses the shared store as its own data directory as the store's holder, so
 /// that other nodes can share it.
 ///
-/// Returns `None` if the node has another directory, or is `--standalone`.
+/// Returns `None` if the node has a different directory, or is `--standalone`.
 ///
 /// # Errors
 ///
@@ -585,8 +586,9 @@ fn store_config(config: &Config) -> Config {
         app: None,
         // The node beside the app makes the backups, wherever the store is.
         backup: None,
-        // The node beside the app switches accounts when the user starts it. The store may come to
-        // this process later, when another process has switched them.
+        // The node beside the app turns the service registry's accounts on or off when the user
+        // starts it. The store's node must not repeat that: it may start much later, when another
+        // process has changed the setting.
         registry: RegistryConfig {
             accounts: AccountsConfig::Unchanged,
             ..config.registry.clone()

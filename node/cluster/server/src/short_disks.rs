@@ -8,11 +8,11 @@
 //! - Where most replicas have no space, the owner refuses to store more
 //!   ([`DiskMonitor::is_short_for`]).
 //! - On a full disk, the replicas accept no more data from other nodes, and get the rest later
-//!   (`Groups::set_refused_data`). This applies only to groups that can store without this replica. In the
-//!   others, a replica catches up only as far as its disk has space
+//!   (`Groups::set_refused_data`). This applies only to groups that can store without this replica.
+//!   In the others, a replica catches up only as far as its disk has space
 //!   ([`DiskMonitor::space_for_backlog`]).
-//! - Where the topics are over their budget on the node of one replica, the owner refuses events
-//!   for shards with a backlog. At the hard limit there, it refuses all events.
+//! - Where the pub/sub topics are over their disk budget on the node of one replica, the owner
+//!   refuses events for shards with a backlog. At the hard limit there, it refuses all events.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,8 +70,8 @@ impl ShortDiskWatch {
         let mut snapshots_refused_since: Option<Instant> = None;
 
         loop {
-            // The warning lasts longer than a slow sync, so that a disk with some of them does not
-            // fill the log.
+            // The log follows the slowest recent sync, not the current one, so that a disk with
+            // occasional slow syncs does not flood it.
             let is_slow_lately = self.joined.groups().slowest_sync() >= SLOW_SYNC;
             match (was_slow, is_slow_lately) {
                 (false, true) => tracing::warn!(
@@ -110,10 +110,10 @@ impl ShortDiskWatch {
                 Some(at) => (now.saturating_since(at) < SNAPSHOT_BACKOFF).then_some(at),
                 None => (!self.joined.groups().has_snapshot_budget()).then_some(now),
             };
-            let snapshot_capacity = snapshots_refused_since.map_or_else(
-                || disk.space_for_snapshots(&self.joined.local.dir),
-                |_| Some(0),
-            );
+            let snapshot_capacity = match snapshots_refused_since {
+                Some(_) => Some(0),
+                None => disk.space_for_snapshots(&self.joined.local.dir),
+            };
 
             self.joined.groups().set_refused_data(RefusedData {
                 entries: spared.collect(),

@@ -1,8 +1,15 @@
-//! The status of the cluster for operators, assembled from the registry, gossip and each node's
+//! The status of the cluster for operators, assembled from the meta state, gossip and each node's
 //! report by the node that receives the request.
 //!
 //! That node waits only briefly for the others: an unresponsive node is named, and what only it
 //! knows stays unknown. `health` decides what is healthy.
+//!
+//! - `surveyor` collects the reports into a *survey*, and `lines` turns it into the lines of the
+//!   status.
+//! - `problems` derives the cluster's problems from a survey, and `first_seen` dates them.
+//! - `own_problems` watches this node's problems, and `past_events` keeps past ones across
+//!   restarts.
+//! - `moves` tracks the groups that are moving to other nodes.
 
 mod first_seen;
 mod lines;

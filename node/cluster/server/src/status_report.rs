@@ -39,7 +39,8 @@ pub struct StatusReport {
     pub unheard_by_udp: BTreeSet<NodeId>,
     /// Alarms about writes that this node has lost, or that it has and the cluster has lost.
     pub alarms: DataAlarms,
-    /// The other node in its process: that of the shared store, or the one beside the app.
+    /// The other node in its process, if the process runs both an app's node and the store that the
+    /// nodes of its machine share.
     pub neighbour: Option<NodeId>,
     /// The problems that the node's subsystems have reported.
     pub problems: Vec<Problem>,
@@ -74,8 +75,8 @@ pub struct GroupReport {
     pub expected_index: Option<u64>,
     /// Whether it refuses some votes: it has just started, or has lost entries.
     pub restricted: bool,
-    /// The modulus of the partition, by the entries that it has applied. `None`: it knows of no
-    /// split.
+    /// The partition's hash modulus, which doubles with each split, as of the entries that it has
+    /// applied. `None` if it knows of no split.
     pub modulus: Option<u32>,
 }
 
@@ -118,6 +119,7 @@ impl GroupReport {
     /// Builds the report of a replica on this node. `epoch` is given if the node owns the
     /// partition.
     pub fn from_status(status: &GroupStatus, epoch: Option<Epoch>) -> Self {
+        // Set 0 has the current voters. Set 1 exists during a change, and has the incoming ones.
         let is_in_voter_set = |set: usize, replica: &ReplicaId| {
             status
                 .voters
@@ -143,7 +145,11 @@ impl GroupReport {
             last_term: status.last_term,
             applied: status.applied,
             epoch,
-            quorum_ack: status.quorum_ack.filter(|_| status.is_leader()),
+            quorum_ack: if status.is_leader() {
+                status.quorum_ack
+            } else {
+                None
+            },
             members: status.members.iter().map(member).collect(),
             is_joint: status.voters.len() > 1,
             expected_index: status.is_leader().then_some(status.expected_index),

@@ -1,4 +1,5 @@
-//! Opens the store of a node, with the groups in it.
+//! Opens a node's store (RocksDB and the Raft log), sized for this machine, and starts the Raft
+//! groups in it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -116,6 +117,8 @@ pub async fn open_store(
     let path = dir.join(STORE);
     let error_context = || format!("the store in {} cannot be opened", dir.display());
     private_dir::create(&path).with_context(error_context)?;
+    // After a start that was refused for lost writes, the operator accepts the loss by removing the
+    // mark file.
     let is_loss_accepted =
         path.join(LOST_END_MARKER).exists() && !path.join(callboard_storage::MARK_FILE).exists();
 
@@ -173,7 +176,7 @@ pub async fn open_store(
         report_lost_writes(tasks);
     }
 
-    // The marker exists only after a refused start.
+    // This usually fails, because the marker exists only after a refused start.
     let _ = std::fs::remove_file(path.join(LOST_END_MARKER));
     Ok(OpenedStore {
         groups,

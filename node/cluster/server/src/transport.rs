@@ -1,4 +1,5 @@
-//! Carries the groups' messages and the requests about actors over the links to other nodes.
+//! Adapts the links between nodes to their two users: the Raft groups (`RaftTransport`), and the
+//! building blocks (`NodeClient`). Requests to a node in the same process bypass the links.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,7 +50,7 @@ impl RaftTransport for GroupTransport {
     }
 }
 
-/// Carries requests about actors to other nodes: over a link, or directly to a node of this
+/// Carries requests to other nodes: over a link, or directly to a node of this
 /// process.
 pub(crate) struct PeerLinks {
     /// This node.
@@ -70,8 +71,8 @@ impl PeerLinks {
     }
 }
 
-/// The nodes of this process: the one beside the app, and that of the shared store. They call each
-/// other's handlers directly. Clones share the list.
+/// The nodes of this process: the one beside the app, and that of the store which the machine's
+/// nodes share. They call each other's handlers directly. Clones share the list.
 #[derive(Clone, Default)]
 pub struct SameProcess {
     nodes: Arc<RwLock<BTreeMap<NodeId, ProcessNeighbour>>>,
@@ -155,7 +156,7 @@ impl NodeClient for PeerLinks {
                         from,
                         kind,
                         body,
-                        timeout: timeout,
+                        timeout,
                     };
                     match tokio::time::timeout(timeout, handlers.handle_local(call, &self.tasks))
                         .await
@@ -164,11 +165,12 @@ impl NodeClient for PeerLinks {
                         Err(_) => Err(PeerError::TimedOut),
                     }
                 }
-                // Not retried: when the node is back, another one may own the actor.
+                // Do not wait for a missing link: when the node is back, a different one may own
+                // the actor.
                 (None, Kind::ActorRequest) => {
                     self.peers.try_call(to, lane, kind, body, timeout).await
                 }
-                // Large pages would delay the calls of actors.
+                // The bulk lane keeps large pages from delaying the calls of actors.
                 (None, Kind::BackupScan | Kind::BackupChanges) => {
                     self.peers
                         .call(to, PeerLane::Bulk, kind, body, timeout)

@@ -107,9 +107,10 @@ fn check_can_finish(state: &MetaState, responsive: &BTreeSet<NodeId>) -> Result<
         .keys()
         .copied()
         .filter(|node| !responsive.contains(node));
-    format_nodes(state, unresponsive).map_or(Ok(()), |unresponsive| {
-        Err(Error::Unresponsive(unresponsive))
-    })
+    match format_nodes(state, unresponsive) {
+        Some(names) => Err(Error::Unresponsive(names)),
+        None => Ok(()),
+    }
 }
 
 /// Returns the problem that the status shows while an upgrade is unfinished.
@@ -167,8 +168,8 @@ pub(crate) async fn enforce_protocol(joined: Arc<JoinedNode>) {
                 protocol,
                 "the upgrade of the cluster is finished: earlier versions cannot take part"
             );
-            // With this row on disk, an earlier version refuses the data directory before it reads
-            // the log.
+            // With the protocol flushed to the store, an earlier version refuses the data directory
+            // before it reads the log.
             if let Err(error) = joined.groups().flush().await {
                 tracing::debug!(%error, "the protocol of the cluster is only in the log so far");
             }

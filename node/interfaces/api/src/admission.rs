@@ -31,7 +31,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Admits requests of the API. HTTP and gRPC share it.
 pub struct RequestAdmission {
     pub(crate) tokens: AcceptedTokens,
-    /// The flag for the log of API calls. It overrides the Configuration.
+    /// The command-line flag for the log of API calls. It overrides the Dapr Configuration
+    /// resource.
     logs_calls: Option<bool>,
     pub(crate) metrics: Arc<ApiMetrics>,
     calls: Arc<OpenCounter>,
@@ -97,8 +98,10 @@ impl RequestAdmission {
         let Some(resources) = self.resources.current_with(ResourcePart::Api) else {
             return true;
         };
-        let rules = resources.configuration.api.as_ref().zip(class.group);
-        rules.is_none_or(|(rules, group)| rules.offers(protocol, group))
+        let (Some(rules), Some(group)) = (resources.configuration.api.as_ref(), class.group) else {
+            return true;
+        };
+        rules.offers(protocol, group)
     }
 
     /// Counts a request against its limit until the returned value is dropped. Returns `None` if

@@ -1,5 +1,5 @@
 //! Queries for the Components and subscriptions of an app, which only the nodes beside its
-//! instances know.
+//! instances know. The cluster API sends them to all nodes to describe an app to operators.
 
 use std::sync::{Arc, OnceLock};
 
@@ -21,8 +21,8 @@ const MAX_TARGETS: usize = 8;
 /// The maximum number of characters in a reported text.
 const MAX_TEXT_CHARS: usize = 400;
 
-/// A query for the id and the namespace of a node's app. Gossip names only the apps that have a
-/// port.
+/// A query for the id and the namespace of a node's app. It is needed because gossip names only the
+/// apps that have a port.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AppNameQuery;
 
@@ -34,7 +34,8 @@ pub(crate) struct AppInventoryQuery(pub String);
 
 callboard_network::declare_calls! { "app-inventory": AppInventoryQuery => Option<AppInventory>; }
 
-/// The Components and subscriptions of one app instance. Its lines name no nodes.
+/// The Components and subscriptions of one app instance. The `nodes` of its lines are empty, for
+/// the caller to fill in.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AppInventory {
     pub namespace: String,
@@ -89,7 +90,8 @@ fn component_lines(resources: &Resources) -> Vec<AppComponentLine> {
         is_encrypted: store.encryption.is_some(),
         ..line(&store.name, &store.kind)
     });
-    // Dapr's metadata leaves out the default pub/sub.
+    // Dapr's metadata leaves out the default pub/sub, so pub/subs are listed here and removed from
+    // `others`.
     let pubsubs = resources
         .pubsubs
         .iter()

@@ -1,4 +1,7 @@
 //! The admission rules of the node's own routes and methods. Each block has those of its API.
+//!
+//! A class names the API group by which a Dapr Configuration can deny a request, the pool whose
+//! limit it counts against, and whether it counts as traffic of an app.
 
 use callboard_handler::{RequestClass, RequestPool};
 

@@ -116,11 +116,11 @@ impl GrpcApi {
         let admission = &self.inner.admission;
         let called_method = self.inner.resolve_method(request.uri().path());
         let class = called_method.class();
-        let is_subscription = matches!(called_method, CalledMethod::Dapr(record) if record.as_dyn().is_subscription());
-        if let CalledMethod::Dapr(ServedMethod::Block(record)) = called_method {
+        let is_subscription = matches!(called_method, CalledMethod::Dapr(method) if method.as_dyn().is_subscription());
+        if let CalledMethod::Dapr(ServedMethod::Block(method)) = called_method {
             self.inner
                 .apis
-                .on_arrival(record, self.client, request.extensions_mut());
+                .on_arrival(method, self.client, request.extensions_mut());
         }
 
         let slot = admission.admit(class);
@@ -137,7 +137,7 @@ impl GrpcApi {
             lengths: None,
         };
 
-        // Only a message that is read as a whole counts.
+        // This stays 0 for a streamed request: only a message that is read as a whole is measured.
         let mut request_bytes = 0;
         let response = match &slot {
             Some(_) => {
@@ -157,16 +157,25 @@ impl GrpcApi {
         };
 
         let response_bytes = response.body().length_in_memory();
+        // A complete response without a status in its headers has succeeded. The status of a stream
+        // is known only at its end.
         record.status =
             status::code_from_headers(response.headers()).or(response_bytes.map(|_| Code::Ok));
         record.code = response.extensions().get::<ApiCode>().copied();
-        record.lengths = response_bytes
-            .filter(|_| request_bytes > 0)
-            .map(|response_bytes| [request_bytes, response_bytes]);
+        if request_bytes > 0
+            && let Some(response_bytes) = response_bytes
+        {
+            record.lengths = Some([request_bytes, response_bytes]);
+        }
 
-        // A subscription lasts until the node closes its servers. As a request in progress, it
-        // would delay that. There is another limit for the number of subscriptions.
-        let slot = slot.filter(|_| !is_subscription);
+        // A subscription gives up its slot: it lasts until the node closes its servers, and as a
+        // request in progress it would delay that. Subscriptions have a separate limit.
+        let slot = if is_subscription {
+            drop(slot);
+            None
+        } else {
+            slot
+        };
         response.map(|body| ServedResponse {
             body: body.observed(move |frame| record.observe_frame(frame)),
             slot,
@@ -208,7 +217,7 @@ impl GrpcApiInner {
         let trace = match accepted {
             Ok(trace) => trace,
             Err(invalid) => {
-                // The token is not checked yet.
+                // The token is not checked yet, so this refusal counts as unauthenticated.
                 self.on_unauthenticated(&called_method, &request);
                 return unary::status_response(GrpcStatus::new(
                     Code::InvalidArgument,
@@ -320,12 +329,13 @@ impl GrpcApiInner {
             Ok((response, owned_span))
         });
 
-        handling
-            .await
-            .map_or_else(unary::error_response, |(response, owned_span)| {
+        match handling.await {
+            Ok((response, owned_span)) => {
                 *span = owned_span;
                 response
-            })
+            }
+            Err(error) => unary::error_response(error),
+        }
     }
 
     /// Calls the handler of a method whose request is a single `message`.
@@ -397,8 +407,8 @@ fn unknown_method(path: &str) -> GrpcStatus {
 
 /// Names the span after the app and its method, if the call was a service invocation.
 fn tag_service_invocation(span: &mut Span, response: &Response<Body>) {
-    if let Some(CalledService { app_id, method }) =
-        response.extensions().get().filter(|_| span.is_recorded())
+    if span.is_recorded()
+        && let Some(CalledService { app_id, method }) = response.extensions().get()
     {
         span.set_name(format!(
             "CallLocal/{app_id}/{}",

@@ -2,4 +2,5 @@
 
 use http::header::HeaderName;
 
+/// Asks a shutdown request to end the node at once, instead of gracefully.
 pub const FORCE_SHUTDOWN: HeaderName = HeaderName::from_static("dapr-force-shutdown");

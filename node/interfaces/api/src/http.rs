@@ -6,6 +6,10 @@
 //!
 //! The public port (`--dapr-public-port`) serves only health, `ready` and metadata, without a
 //! token.
+//!
+//! `admin` serves the cluster API, `console` and `console_gateway` the web console, `registry` the
+//! service registry, and `health` and `metadata` Dapr's routes of these names. `cors`, `pipeline`
+//! (the user's middleware Components) and `spans` are parts of `middleware`.
 
 pub mod admin;
 pub mod console;
@@ -146,11 +150,10 @@ impl RequestHandler for HttpApi {
         let response = inner
             .middleware
             .serve(request, client, move |routed, request| {
-                let large_part = routed
-                    .as_ref()
-                    .ok()
-                    .filter(|_| large_requests::may_be_large(request.body()))
-                    .and_then(parsed_part);
+                let large_part = match &routed {
+                    Ok(route) if large_requests::may_be_large(request.body()) => parsed_part(route),
+                    Ok(_) | Err(_) => None,
+                };
                 match large_part {
                     Some(parsed) => {
                         Either::Left(inner.dispatch_large(parsed, routed, client, request))

@@ -40,12 +40,8 @@ pub(crate) fn verify_session(
     candidate: &str,
     now: i64,
 ) -> Option<OperatorRole> {
-    let expires_at: i64 = candidate
-        .strip_prefix(SESSION_PREFIX)?
-        .split_once('-')?
-        .0
-        .parse()
-        .ok()?;
+    let (expiry, _signature) = candidate.strip_prefix(SESSION_PREFIX)?.split_once('-')?;
+    let expires_at: i64 = expiry.parse().ok()?;
 
     let is_signed = |role: &OperatorRole| {
         constant_time_eq(

@@ -1,5 +1,8 @@
-//! Metrics that are computed when a client reads the page, from the node's store, actors, links and
-//! gossip.
+//! The Prometheus metrics of the whole node that are computed at each scrape, rather than counted
+//! as things happen.
+//!
+//! This file has those of the Raft log, tasks, backups and resources. `cluster` has health and
+//! replicas, and `network` has peer links, the certificate and gossip.
 
 mod cluster;
 mod network;
@@ -68,9 +71,9 @@ pub fn register(metrics: &Metrics, node: &Arc<NodeContext>, apis: &Arc<DaprApis>
 fn store_and_actor_metrics(node: &NodeContext, apis: &DaprApis) -> Vec<MetricFamily> {
     let store = node.shared.as_ref().and_then(SharedStore::node);
     let store_blocks = node.store_blocks.borrow().upgrade();
-    let (member, blocks) = match store.as_ref().zip(store_blocks.as_deref()) {
-        Some((store, blocks)) => (&store.member, blocks),
-        None => (&node.cluster, &node.blocks),
+    let (member, blocks) = match (store.as_ref(), store_blocks.as_deref()) {
+        (Some(store), Some(blocks)) => (&store.member, blocks),
+        (None, _) | (_, None) => (&node.cluster, &node.blocks),
     };
 
     let owners = blocks.actors.owners();

@@ -28,8 +28,11 @@ pub enum RouteRight {
     Anyone,
     /// Every caller with one of the tokens.
     Member,
+    /// An app, with `DAPR_API_TOKEN` if the node has one.
     App,
+    /// A reader or an operator.
     Read,
+    /// Only an operator.
     Change,
 }
 
@@ -61,15 +64,19 @@ impl AcceptedTokens {
     ) -> Result<Option<OperatorRole>, AccessDenied> {
         let presented = headers.remove(API_TOKEN);
         let presented = presented.as_ref().map(|value| value.as_bytes());
-        let is_app = presented
-            .zip(self.app_token.as_ref())
-            .is_some_and(|(presented, token)| constant_time_eq(presented, token.as_bytes()));
+        let is_app = match (presented, &self.app_token) {
+            (Some(presented), Some(token)) => constant_time_eq(presented, token.as_bytes()),
+            (None, _) | (_, None) => false,
+        };
 
         let authorization_role = password(headers).and_then(|password| self.role_for(&password));
         if authorization_role.is_some() {
             headers.remove(AUTHORIZATION);
         }
-        let role = authorization_role.or_else(|| self.role_for(presented.filter(|_| !is_app)?));
+        let role = match presented {
+            Some(token) if authorization_role.is_none() && !is_app => self.role_for(token),
+            Some(_) | None => authorization_role,
+        };
 
         let may_use_dapr = is_app || self.app_token.is_none();
         let is_open = || self.app_token.is_none() && self.operator_secret.borrow().is_none();
@@ -82,16 +89,20 @@ impl AcceptedTokens {
             RouteRight::Change => is_open(),
         };
 
-        match presented {
-            _ if is_allowed => Ok(role),
-            _ if is_app || role.is_some() => Err(AccessDenied::OtherRights),
-            Some(_) => Err(AccessDenied::WrongToken),
-            None => Err(AccessDenied::MissingToken),
+        if is_allowed {
+            Ok(role)
+        } else if is_app || role.is_some() {
+            Err(AccessDenied::OtherRights)
+        } else if presented.is_some() {
+            Err(AccessDenied::WrongToken)
+        } else {
+            Err(AccessDenied::MissingToken)
         }
     }
 
     fn role_for(&self, token: &[u8]) -> Option<OperatorRole> {
-        // Most requests with `Authorization` have it for an app.
+        // Most `Authorization` headers are meant for an app. The prefix rules them out without
+        // deriving any token.
         if !token.starts_with(b"callboard-") {
             return None;
         }
@@ -108,7 +119,9 @@ pub fn claimed_user(headers: &HeaderMap) -> Option<String> {
     let pair = BASE64_STANDARD
         .decode(credentials(headers, "Basic")?)
         .ok()?;
-    Some(String::from_utf8_lossy(&pair).split_once(':')?.0.to_owned())
+    let pair = String::from_utf8_lossy(&pair);
+    let (user, _password) = pair.split_once(':')?;
+    Some(user.to_owned())
 }
 
 /// Returns the bearer token, or else the password of `Authorization: Basic`.

@@ -1,8 +1,8 @@
 //! Queries between nodes about recent calls. Each node responds from its [`CallStats`].
 //!
 //! Only the node that received a call knows that it was slow or has failed. The others would soon
-//! discard their steps of it, so that node notifies them which traces to keep. It sends nothing
-//! while all calls are fast and succeed.
+//! discard their steps (the timed parts of its trace), so that node notifies them which traces to
+//! keep. It sends nothing while all calls are fast and succeed.
 
 use std::time::Duration;
 

@@ -81,7 +81,9 @@ fn measure(child: &mut Child, runtime: &tokio::runtime::Runtime) -> anyhow::Resu
     );
     let head = ["link", "bare", "ratio", "link", "bare", "ratio"];
     print!("{:>9}", "in flight");
-    head.iter().for_each(|name| print!("  {name:>8}"));
+    for name in head {
+        print!("  {name:>8}");
+    }
     println!("  frames per message");
 
     for concurrency in CONCURRENCY {
@@ -132,10 +134,9 @@ fn cpu_time(processes: [u32; 2]) -> f64 {
     let read_time = |process: u32| -> Option<f64> {
         let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
         let fields: Vec<_> = stat.rsplit(')').next()?.split_whitespace().collect();
-        Some(
-            (fields.get(11)?.parse::<f64>().ok()? + fields.get(12)?.parse::<f64>().ok()?)
-                * MICROS_PER_TICK,
-        )
+        let user_ticks = fields.get(11)?.parse::<f64>().ok()?;
+        let system_ticks = fields.get(12)?.parse::<f64>().ok()?;
+        Some((user_ticks + system_ticks) * MICROS_PER_TICK)
     };
     processes.into_iter().filter_map(read_time).sum()
 }
@@ -175,7 +176,9 @@ async fn serve() -> anyhow::Result<()> {
     println!("{}", listener.local_addr()?);
     std::io::stdout().flush()?;
     let incoming = TcpListenerStream::new(listener).inspect(|stream| {
-        let _ = stream.as_ref().map(|stream| stream.set_nodelay(true));
+        if let Ok(stream) = stream {
+            let _ = stream.set_nodelay(true);
+        }
     });
     tonic::transport::Server::builder()
         .initial_stream_window_size(1 << 20)
@@ -246,12 +249,12 @@ where
     tokio::time::sleep(MEASUREMENT_TIME).await;
 
     let calls = (count.load(Ordering::Relaxed) - calls_before) as f64;
-    let cost = (cpu_time(pids) - cpu_before) / calls;
-    let calls = calls / started_at.elapsed().as_secs_f64();
+    let cpu_us_per_call = (cpu_time(pids) - cpu_before) / calls;
+    let calls_per_second = calls / started_at.elapsed().as_secs_f64();
     stop.store(true, Ordering::Relaxed);
     Rate {
-        calls_per_second: calls,
-        cpu_us_per_call: cost,
+        calls_per_second,
+        cpu_us_per_call,
     }
 }
 
@@ -294,6 +297,7 @@ async fn measure_link(
     ))
 }
 
+/// The callers that wait for a response, by call id.
 type Waiters = Arc<Mutex<HashMap<u64, oneshot::Sender<Bytes>>>>;
 
 async fn measure_bare_stream(

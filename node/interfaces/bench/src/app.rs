@@ -131,6 +131,7 @@ async fn serve(listener: TcpListener, app: Arc<EchoApp>) -> anyhow::Result<()> {
             connections.join_next().await;
         }
         let (stream, _) = listener.accept().await?;
+        // Removes the finished tasks, so that `len` counts only open connections.
         while connections.try_join_next().is_some() {}
         connections.spawn(serve_connection(stream, Arc::clone(&app)));
     }
@@ -248,7 +249,8 @@ impl EchoApp {
                 json_response(&serde_json::json!({ "entities": [self.options.actor_type] }))
             }
             (Some("event"), None, ..) => {
-                // The data of a CloudEvent is in the same field as that of a reminder.
+                // The data of a CloudEvent is in the same field as that of a reminder, so an event
+                // is recorded as a reminder without actor id and name.
                 self.record_reminder("", "", &body);
                 Response::new(Full::default())
             }
@@ -370,7 +372,9 @@ impl EchoApp {
         lateness.fired += 1;
         *lateness.firings.entry(format!("{id}/{name}")).or_default() += 1;
         if let Some(due) = due {
-            lateness.early += u64::from(now < due);
+            if now < due {
+                lateness.early += 1;
+            }
             lateness.late.record(now.saturating_sub(due));
         }
     }
@@ -383,9 +387,9 @@ impl EchoApp {
             rw_failed,
             deactivated,
         } = &self.counts;
-        [echo, noop, rw, rw_failed, deactivated]
-            .into_iter()
-            .for_each(|count| count.store(0, Ordering::Relaxed));
+        for count in [echo, noop, rw, rw_failed, deactivated] {
+            count.store(0, Ordering::Relaxed);
+        }
 
         *self.lateness.lock() = LatenessRecorder::default();
     }

@@ -72,7 +72,8 @@ async fn fetch(metrics: SocketAddr) -> anyhow::Result<String> {
 fn parse_applied(text: &str) -> BTreeMap<u32, u64> {
     let parse_line = |line: &str| {
         let (labels, value) = line.strip_prefix(APPLIED)?.rsplit_once('}')?;
-        let partition = labels.split_once("partition=\"")?.1.split('"').next()?;
+        let (_, after_label) = labels.split_once("partition=\"")?;
+        let partition = after_label.split('"').next()?;
         Some((
             partition.parse().ok()?,
             value.trim().parse::<f64>().ok()? as u64,
@@ -90,7 +91,7 @@ fn parse(text: &str) -> Option<SummedCounters> {
     })
 }
 
-/// Sums a counter over all its labels.
+/// Sums a counter over all its labels. Returns `None` if the text has no such counter.
 fn sum(text: &str, name: &str) -> Option<f64> {
     let values = text.lines().filter_map(|line| {
         let rest = line.strip_prefix(name)?;

@@ -65,7 +65,7 @@ async fn measure(args: &BenchArgs, deployments: &[BenchDeployment]) -> anyhow::R
     let reminders = match args.reminders {
         0 => None,
         count => {
-            // The other results are still worth printing.
+            // A failure is only printed, because the other results are still worth reporting.
             let result =
                 reminders::measure(&first.targets[0], count, args.reminder_window, args.threads)
                     .await;
@@ -100,7 +100,7 @@ async fn run_scenario(
         return Ok(None);
     }
     let Some(requests) = scenario::requests(scenario, &deployment.targets[0]) else {
-        // With `--self`, another deployment runs the scenario.
+        // With `--self`, a different deployment runs the scenario, so no warning is needed.
         if !args.own {
             eprintln!(
                 "callboard: cannot run {}: {}",
@@ -169,6 +169,8 @@ fn add_counters(
     }
 }
 
+/// Sums the counters of all nodes and apps. Returns `None` if the scenario calls no actors, or a
+/// node's metrics cannot be read.
 async fn read_counters(
     deployment: &BenchDeployment,
     scenario: Scenario,
@@ -185,9 +187,10 @@ async fn read_counters(
     let mut transactions = Some(0);
     for target in &deployment.targets {
         let app_stats = reminders::app_stats(target).await.ok();
-        transactions = transactions
-            .zip(app_stats)
-            .map(|(sum, stats)| sum + stats.rw);
+        transactions = match (transactions, app_stats) {
+            (Some(sum), Some(stats)) => Some(sum + stats.rw),
+            (_, None) | (None, _) => None,
+        };
     }
 
     Some(CounterReadings {

@@ -1,5 +1,6 @@
-//! The deployments to measure: a sidecar that is already running, or nodes that this program
-//! starts.
+//! The deployments to measure: a sidecar that is already running, or nodes that this program starts
+//! (`--self`, which is `BenchArgs::own`). Started nodes get free ports and a temporary data
+//! directory.
 
 use std::ffi::OsString;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
@@ -141,15 +142,10 @@ impl BenchDeployment {
         env: &ProcessEnv,
         deployments: &mut Vec<Self>,
     ) -> anyhow::Result<()> {
-        let closed_loop = args.connections.iter().flat_map(|_| &args.scenarios);
-        let open_loop = args
-            .rates
-            .iter()
-            .filter(|rate| **rate > 0.0)
-            .flat_map(|_| &args.open_scenarios);
-        let needs_grpc = closed_loop
-            .chain(open_loop)
-            .any(|scenario| *scenario == Scenario::GrpcProxy);
+        let has_closed_loop = !args.connections.is_empty();
+        let has_open_loop = args.rates.iter().any(|rate| *rate > 0.0);
+        let needs_grpc = (has_closed_loop && args.scenarios.contains(&Scenario::GrpcProxy))
+            || (has_open_loop && args.open_scenarios.contains(&Scenario::GrpcProxy));
         if !args.own || !needs_grpc {
             return Ok(());
         }
@@ -235,6 +231,7 @@ impl BenchDeployment {
         let directory = std::path::absolute(root.join(launch.name))?;
         std::fs::create_dir(&directory).with_context(|| format!("make {}", directory.display()))?;
 
+        // Nodes find each other through files in the runtime directory, so this one gets its own.
         let runtime_dir = (
             "XDG_RUNTIME_DIR".to_owned(),
             directory.to_string_lossy().into_owned(),
@@ -258,11 +255,11 @@ impl BenchDeployment {
         )
         .await?;
         let mut discovered = Self::from_nodes(args, env, launch.app.unwrap_or_default(), &[entry])?;
-        discovered
-            .targets
-            .pop()
-            .zip(discovered.metrics.pop())
-            .context("the node has no metrics")
+        let (Some(target), Some(metrics)) = (discovered.targets.pop(), discovered.metrics.pop())
+        else {
+            bail!("the node has no metrics");
+        };
+        Ok((target, metrics))
     }
 
     /// Adds this deployment to the list of those that are stopped at the end.
@@ -418,11 +415,10 @@ fn spawn_node(
     data: &Path,
     variables: &[(String, String)],
 ) -> anyhow::Result<AppGroup> {
-    let binary = args
-        .binary
-        .clone()
-        .map_or_else(default_binary, Ok)?
-        .into_os_string();
+    let binary = match &args.binary {
+        Some(path) => path.clone().into_os_string(),
+        None => default_binary()?.into_os_string(),
+    };
     let mut argv: Vec<OsString> = vec![binary, "run".into(), "--data-dir".into(), data.into()];
     let flags = [
         format!("--node-name={}", launch.name),
@@ -552,7 +548,8 @@ async fn wait_until_settled(address: SocketAddr) -> anyhow::Result<()> {
     while started.elapsed() < START_TIMEOUT {
         if let Ok((200, response)) = http::fetch_once(address, &request).await {
             let status: serde_json::Value = serde_json::from_slice(&response)?;
-            if status["mayFail"].as_u64() > Some(0) && !is_changing(&status) {
+            let tolerates_failure = status["mayFail"].as_u64().is_some_and(|nodes| nodes > 0);
+            if tolerates_failure && !is_changing(&status) {
                 return Ok(());
             }
         }

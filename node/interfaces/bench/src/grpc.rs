@@ -103,8 +103,8 @@ impl GrpcConnection {
         !self.sender.is_closed()
     }
 
-    /// Sends `call` and reads the whole response. Returns 200 for the status OK, or else the status
-    /// code.
+    /// Sends `call` and reads the whole response. Returns 200 for the status OK, so that success is
+    /// counted as for HTTP, or else the gRPC status code.
     pub async fn exchange(&mut self, call: &GrpcCall) -> io::Result<u16> {
         let mut request = http::Request::new(Full::new(call.body.clone()));
         *request.method_mut() = Method::POST;
@@ -122,11 +122,11 @@ impl GrpcConnection {
         let mut status = head.headers.get(STATUS).cloned();
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(io::Error::other)?;
-            status = frame
-                .trailers_ref()
-                .and_then(|trailers| trailers.get(STATUS))
-                .cloned()
-                .or(status);
+            if let Some(trailers) = frame.trailers_ref()
+                && let Some(trailer_status) = trailers.get(STATUS)
+            {
+                status = Some(trailer_status.clone());
+            }
         }
 
         let code = status

@@ -79,8 +79,8 @@ impl BenchConnection {
     }
 
     async fn send(&mut self, request: &[u8], body: Option<&mut Vec<u8>>) -> io::Result<u16> {
-        // If this future is dropped, the rest of the response must not be read as the response to
-        // the next request.
+        // The connection is unusable until the whole response is read. Otherwise, if this future is
+        // dropped, the rest would be taken for the response to the next request.
         self.is_unusable = true;
         self.stream.write_all(request).await?;
 
@@ -162,11 +162,13 @@ impl BenchConnection {
             let size =
                 usize::from_str_radix(size, 16).map_err(|_| malformed("not a chunk size"))?;
             if size == 0 {
+                // Skips the trailers, which end with an empty line.
                 while !self.read_line().await?.is_empty() {}
                 return Ok(());
             }
 
             self.read_sized(size, body.as_deref_mut()).await?;
+            // The CRLF after the chunk.
             self.skip(2).await?;
         }
     }
@@ -262,11 +264,12 @@ pub fn parse(head: &[u8]) -> Option<ResponseHead> {
     let status_line = lines.next()?;
     let rest = status_line.strip_prefix(b"HTTP/1.")?;
     let status: u16 = std::str::from_utf8(rest.get(2..5)?).ok()?.parse().ok()?;
+    let is_http_1_0 = rest.first() == Some(&b'0');
 
     let mut parsed = ResponseHead {
         status,
         length: BodyLength::UntilClose,
-        closes_connection: rest.first() == Some(&b'0'),
+        closes_connection: is_http_1_0,
         size: head.len(),
     };
     for line in lines {

@@ -124,8 +124,8 @@ pub fn run(args: &IngressBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     measurement::print(report, &args.output, table)
 }
 
-/// Makes `proxies_dir` a directory for proxies. Returns the address of the ingress, and the flags of a
-/// node that serves them.
+/// Makes `proxies_dir` a directory for proxies. Returns the address of the ingress, and the flags
+/// of a node that serves them.
 ///
 /// # Errors
 ///
@@ -174,9 +174,10 @@ async fn measure(
             write_bundle(proxies_dir, kind.name(), callouts, backend)?;
         }
     }
-    let nginx = match args.scenarios.contains(&ProxyKind::Nginx) {
-        true => NginxProxy::start(&args.nginx, proxies_dir, backend, deployment).await?,
-        false => None,
+    let nginx = if args.scenarios.contains(&ProxyKind::Nginx) {
+        NginxProxy::start(&args.nginx, proxies_dir, backend, deployment).await?
+    } else {
+        None
     };
 
     let mut runs = Vec::new();

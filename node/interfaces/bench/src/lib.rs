@@ -9,6 +9,9 @@
 //! API (`dapr_api`), the service registry (`registry`), the HTTP ingress (`ingress`), pub/sub
 //! (`pubsub`), workflows (`workflow`), or clusters on a slow network (`scaling`, with [`relay`]).
 //! Each of them gets its nodes from `deployment`, and stops them through `measurement`.
+//!
+//! `scenario` makes requests, and `load` sends them with the clients in `http` and `grpc`. `stats`,
+//! `counters`, `usage` and `disk` collect the figures that `report` prints. `app` is the echo app.
 
 // The node reads clocks and starts tasks through its own modules. This program does not need that.
 #![allow(clippy::disallowed_methods)]
@@ -17,10 +20,10 @@ mod app;
 mod args;
 mod counters;
 mod dapr_api;
+mod deployment;
 mod disk;
 mod grpc;
 // Public for the tests that need a cheap client, and for the fuzz tests.
-mod deployment;
 #[doc(hidden)]
 pub mod http;
 mod ingress;

@@ -49,7 +49,7 @@ pub struct LoadPlan {
     /// The servers, at least one. Connections are spread over them.
     pub servers: Arc<[SocketAddr]>,
     /// The requests, at least one, all of one protocol. Each connection sends them in order, but
-    /// starts at another one.
+    /// starts at a different one.
     pub requests: Arc<[PreparedRequest]>,
     pub connections: usize,
     pub arrival: ArrivalModel,
@@ -132,9 +132,13 @@ pub async fn run_on_threads(plan: LoadPlan, threads: u8) -> anyhow::Result<LoadO
 
 /// Divides the connections and the rate of a plan. Requests are divided only if each is sent once.
 fn divide(plan: LoadPlan, parts: usize) -> Vec<LoadPlan> {
-    let share = |total: usize, part: usize| total / parts + usize::from(part < total % parts);
+    // The first parts take one more each, until the remainder is used up.
+    let share = |total: usize, part: usize| {
+        let extra = usize::from(part < total % parts);
+        total / parts + extra
+    };
     let mut requests = plan.requests.iter();
-    let part = |part: usize| LoadPlan {
+    let plan_of_part = |part: usize| LoadPlan {
         connections: share(plan.connections, part),
         arrival: match plan.arrival {
             ArrivalModel::Closed => ArrivalModel::Closed,
@@ -152,7 +156,7 @@ fn divide(plan: LoadPlan, parts: usize) -> Vec<LoadPlan> {
     };
 
     (0..parts)
-        .map(part)
+        .map(plan_of_part)
         .filter(|plan| !plan.requests.is_empty())
         .collect()
 }
@@ -216,13 +220,13 @@ async fn run_closed_loop(plan: &LoadPlan) -> LoadOutcome {
             let mut caller = LoadClient::new(&plan, number);
             loop {
                 let sent = Instant::now();
+                // To send each request only once, all connections take them from one counter.
                 if plan.repeat == RepeatMode::Once {
                     caller.next_request = next_index.replace_with(|next_index| *next_index + 1);
                 }
-                if sent >= span.end
-                    || (plan.repeat == RepeatMode::Once
-                        && caller.next_request >= plan.requests.len())
-                {
+                let is_all_sent =
+                    plan.repeat == RepeatMode::Once && caller.next_request >= plan.requests.len();
+                if sent >= span.end || is_all_sent {
                     return;
                 }
 
@@ -246,7 +250,7 @@ async fn run_open_loop(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
     let total = (rate * (plan.warm_up + plan.duration).as_secs_f64()).floor() as u64;
     let timer = KernelTimer::new()?;
     let span = MeasuredSpan::start_now(plan);
-    let due = move |number: u64| span.start + Duration::from_secs_f64(number as f64 / rate);
+    let due_time_of = move |number: u64| span.start + Duration::from_secs_f64(number as f64 / rate);
 
     let outcome: SharedOutcome = Rc::default();
     let next_request = Rc::new(RefCell::new(0_u64));
@@ -268,7 +272,8 @@ async fn run_open_loop(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
             // The semaphore is closed when no more requests are due.
             while let Ok(permit) = due_permits.acquire().await {
                 permit.forget();
-                let due = due(next_request.replace_with(|number| *number + 1));
+                let request_number = next_request.replace_with(|number| *number + 1);
+                let due = due_time_of(request_number);
                 waiting.borrow_mut()[number] = Some(due);
                 let response = caller.exchange(&plan).await;
                 waiting.borrow_mut()[number] = None;
@@ -288,7 +293,11 @@ async fn run_open_loop(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
         due_permits.add_permits(usize::try_from(due_count - handed_out).unwrap_or(0));
         handed_out = due_count;
         timer
-            .wait(due(handed_out).saturating_duration_since(now).max(TICK))
+            .wait(
+                due_time_of(handed_out)
+                    .saturating_duration_since(now)
+                    .max(TICK),
+            )
             .await?;
     }
 
@@ -307,7 +316,7 @@ async fn run_open_loop(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
     let mut outcome = outcome.take();
     // Count the requests without a response. Their real latency is at least the time they have
     // waited.
-    let never_sent = (*next_request.borrow()..total).map(due);
+    let never_sent = (*next_request.borrow()..total).map(due_time_of);
     let in_flight = waiting.take().into_iter().flatten();
     for due in never_sent
         .chain(in_flight)

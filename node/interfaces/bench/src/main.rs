@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// The allocator of the node.
+/// The same allocator as in the node, so that the plain proxy is a fair comparison.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

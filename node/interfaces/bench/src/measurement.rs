@@ -1,4 +1,5 @@
-//! One measurement: starts the nodes, measures them, prints the report and returns the exit code.
+//! What all measurements share: they start nodes, stop them again even after Ctrl-C, print the
+//! report and return an exit code.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -58,7 +59,8 @@ pub fn with_deployments<T>(
     report
 }
 
-/// Resolves after Ctrl-C or SIGTERM. When this function returns, neither ends the process any more.
+/// Returns a future that resolves after Ctrl-C or SIGTERM. The handlers are installed at once, so
+/// these signals no longer end the process before it has stopped its nodes.
 fn interruption() -> io::Result<impl Future<Output = ()>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -71,7 +73,8 @@ fn interruption() -> io::Result<impl Future<Output = ()>> {
     })
 }
 
-/// Prints the report, and returns the exit code.
+/// Prints the report, which is `None` after an interruption. Returns the exit code: 1 if no run had
+/// a successful request.
 pub fn print(
     report: Option<BenchReport>,
     output: &ReportOutput,

@@ -37,7 +37,7 @@ pub struct NatsMessage {
 pub struct NatsConnection {
     stream: BufReader<TcpStream>,
     inbox: String,
-    /// Whether some responses to the last call are still unread.
+    /// Unread responses make the connection unusable: the next call would take them for its own.
     has_unread_responses: bool,
 }
 

@@ -16,7 +16,7 @@ pub fn main() -> ExitCode {
     let argv: Vec<OsString> = std::env::args_os().collect();
     let env = ProcessEnv::from_process();
 
-    // Clap treats the subcommand as the program name.
+    // Clap skips its first argument as the program's name. Here that is the subcommand.
     let subcommand_args = argv.iter().skip(1);
     let result = match argv.get(1).and_then(|arg| arg.to_str()) {
         Some(supervisor::SUBCOMMAND) => return supervisor::main(subcommand_args.skip(1).cloned()),

@@ -113,7 +113,8 @@ impl PubsubBenchArgs {
     async fn measure_closed_loop(
         &self,
         name: &'static str,
-        (address, processes): (SocketAddr, &[u32]),
+        address: SocketAddr,
+        processes: &[u32],
         connections: u16,
         requests: Vec<PreparedRequest>,
     ) -> anyhow::Result<ScenarioRun> {
@@ -125,7 +126,8 @@ impl PubsubBenchArgs {
             warm_up: self.warm_up,
             duration: self.duration,
         };
-        run.measure(requests.clone(), requests, RepeatMode::Forever)
+        let warm_up_requests = requests.clone();
+        run.measure(warm_up_requests, requests, RepeatMode::Forever)
             .await
     }
 }
@@ -145,6 +147,7 @@ pub fn run(args: &PubsubBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     )];
     node_flags.extend(args.node_flags.iter().cloned());
     let deployment_args = BenchArgs {
+        // `--self`: start a node with the echo app.
         own: true,
         node_flags,
         ..BenchArgs::parse_from(["callboard bench"])
@@ -169,7 +172,8 @@ async fn measure(
         .context("the node has no folder")?;
     let sync_us = measurement::sync_cost(&directory);
 
-    // Deliveries come first: after the other runs, the store compacts what they have written.
+    // Deliveries come first: after the other runs, the store compacts what they have written, which
+    // would add to the latency.
     let mut runs = vec![measure_node_deliveries(args, &deployment.targets[0]).await?];
     if let Some(nats) =
         JetStream::start(&args.nats_server, &directory.join("nats"), deployment).await?
@@ -191,6 +195,7 @@ async fn measure(
     })
 }
 
+/// Encodes a request to the node. `Value::Null` stands for an empty body.
 fn json_request(target: &SidecarTarget, method: &str, path: &str, body: &Value) -> Bytes {
     let token = target
         .token
@@ -224,7 +229,7 @@ async fn measure_node_publishes(
     let target = &deployment.targets[0];
     let scenarios = publish_scenarios(target, &args.event_data());
 
-    let server = (target.dapr, &deployment.processes[..]);
+    let processes = &deployment.processes[..];
     let purge = json_request(
         target,
         "DELETE",
@@ -233,15 +238,22 @@ async fn measure_node_publishes(
     );
 
     let mut runs = Vec::new();
-    // Bulk publishes come last: the store compacts for a long time what they have written.
+    // The first two scenarios, state writes and single publishes, alternate. Bulk publishes run
+    // alone and last, because the store then compacts their data for a long time.
     for interleaved in scenarios.chunks(2) {
         for _round in 0..ROUNDS {
             for connections in &args.connections {
                 for (name, requests) in interleaved {
-                    runs.push(
-                        args.measure_closed_loop(name, server, *connections, requests.clone())
-                            .await?,
-                    );
+                    let run = args
+                        .measure_closed_loop(
+                            name,
+                            target.dapr,
+                            processes,
+                            *connections,
+                            requests.clone(),
+                        )
+                        .await?;
+                    runs.push(run);
                     if *name != STATE_WRITE {
                         purge_topic(target.dapr, &purge).await?;
                     }
@@ -367,6 +379,7 @@ async fn publish_and_wait(
     outcome.elapsed = started.elapsed();
     let run = ScenarioRun::from_outcome(DELIVERY, 1, ArrivalModel::Closed, &outcome);
     loop {
+        // The echo app counts events as if they were reminders.
         let arrivals = reminders::app_stats(target).await?.reminders;
         if arrivals.fired >= outcome.latencies.len() {
             return Ok(ScenarioRun {
@@ -477,15 +490,16 @@ impl JetStream {
                     count,
                 };
                 let requests = vec![PreparedRequest::Nats(call)];
-                runs.push(
-                    args.measure_closed_loop(
+                let run = args
+                    .measure_closed_loop(
                         name,
-                        (self.address, &self.processes[..]),
+                        self.address,
+                        &self.processes,
                         *connections,
                         requests,
                     )
-                    .await?,
-                );
+                    .await?;
+                runs.push(run);
 
                 let mut connection = NatsConnection::open(self.address).await?;
                 Self::request(&mut connection, "$JS.API.STREAM.PURGE.bench", String::new()).await?;
@@ -567,15 +581,15 @@ fn derive_figures(runs: &[ScenarioRun], sync_us: Option<f64>) -> Vec<DerivedFigu
         ));
     }
 
-    figures.extend(
-        runs_for(DELIVERY)
-            .zip(sync_us)
-            .map(|(delivery, sync_us)| DerivedFigure {
-                name: format!("{DELIVERY}: p50 beyond one sync"),
-                value: (delivery.latency_us.p50 - sync_us) / 1e3,
-                unit: "ms",
-            }),
-    );
+    if let Some(delivery) = runs_for(DELIVERY).next()
+        && let Some(sync_us) = sync_us
+    {
+        figures.push(DerivedFigure {
+            name: format!("{DELIVERY}: p50 beyond one sync"),
+            value: (delivery.latency_us.p50 - sync_us) / 1e3,
+            unit: "ms",
+        });
+    }
     figures
 }
 

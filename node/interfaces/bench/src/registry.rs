@@ -80,6 +80,7 @@ pub struct RegistryBenchArgs {
 /// There is no registry, or it stopped during the measurement.
 pub fn run(args: &RegistryBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     let deployment_args = BenchArgs {
+        // `--self`: start a node.
         own: args.url.is_none(),
         dapr_http: args.url.clone(),
         data_dir: args.data_dir.clone(),
@@ -136,7 +137,7 @@ async fn measure_calls(
         for call in &args.scenarios {
             for instances in call.instance_counts(&args.instances) {
                 runs.push(
-                    measure_call(args, target, processes, (*call, instances), *connections).await?,
+                    measure_call(args, target, processes, *call, instances, *connections).await?,
                 );
             }
         }
@@ -145,8 +146,8 @@ async fn measure_calls(
 }
 
 /// Registers the services and instances that the measured requests need.
-async fn prepare(target: &RegistryTarget, instances: &[u16]) -> anyhow::Result<()> {
-    let (services, instances) = target.setup_requests(instances);
+async fn prepare(target: &RegistryTarget, instance_counts: &[u16]) -> anyhow::Result<()> {
+    let (services, instances) = target.setup_requests(instance_counts);
     for requests in [services, instances] {
         let outcome = send(
             target.address,
@@ -189,7 +190,8 @@ async fn measure_call(
     args: &RegistryBenchArgs,
     target: &RegistryTarget,
     processes: &[u32],
-    (call, instances): (RegistryCall, Option<u16>),
+    call: RegistryCall,
+    instances: Option<u16>,
     connections: u16,
 ) -> anyhow::Result<ScenarioRun> {
     let mut requests = target.requests(call, instances.unwrap_or(1), connections);
@@ -198,12 +200,11 @@ async fn measure_call(
     }
 
     // A new registration cannot be repeated, so a tenth of them is set aside for the warm-up.
-    let (repeat, warm_up) = match call.creates_record() {
-        true => (
-            RepeatMode::Once,
-            requests.split_off(requests.len() - requests.len() / 10),
-        ),
-        false => (RepeatMode::Forever, requests.clone()),
+    let (repeat, warm_up) = if call.creates_record() {
+        let measured_count = requests.len() - requests.len() / 10;
+        (RepeatMode::Once, requests.split_off(measured_count))
+    } else {
+        (RepeatMode::Forever, requests.clone())
     };
 
     let run = ServerRun {

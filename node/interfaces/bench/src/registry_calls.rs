@@ -1,4 +1,8 @@
-//! The requests that measure a service registry.
+//! Builds the requests with which `registry` measures a service registry, in the v4 API of
+//! ServiceComb.
+//!
+//! For each instance count that is measured there is one service, a *provider*, with that many
+//! instances.
 
 use std::net::SocketAddr;
 
@@ -12,7 +16,8 @@ use crate::wire::PreparedRequest;
 
 /// The number of services that are registered again and that get new instances.
 const EXISTING_SERVICES: usize = 100;
-/// How many services or instances a run registers at most. Registries have a quota for each tenant.
+/// How many services or instances a run registers at most. More might exceed a registry's quota for
+/// one tenant.
 const MAX_REGISTRATIONS: usize = 15_000;
 /// How many services one request removes.
 const REMOVAL_BATCH_SIZE: usize = 100;
@@ -71,6 +76,7 @@ impl RegistryCall {
 pub struct RegistryTarget {
     pub address: SocketAddr,
     token: Option<String>,
+    /// The tenant, which ServiceComb calls a domain.
     domain: String,
 }
 
@@ -128,7 +134,8 @@ impl RegistryTarget {
                 .map(|number| self.heartbeat(instances, number))
                 .collect(),
             RegistryCall::Find | RegistryCall::FindUnchanged => {
-                vec![self.find(instances, "").into()]
+                let no_revision = "";
+                vec![self.find(instances, no_revision).into()]
             }
         }
     }

@@ -12,8 +12,8 @@
 //! - A lost datagram never arrives. A lost chunk of a stream arrives late, and the chunks behind it
 //!   wait.
 //!
-//! `node` has the rules, `streams` and `datagrams` carry the bytes, and `callers` finds the node
-//! that has opened a stream.
+//! `network` runs all relays, `node` computes when bytes pass, `streams` and `datagrams` carry the
+//! bytes, and `callers` finds the node that has opened a stream.
 //!
 //! Deliberately absent: the handshake and the congestion control of TCP, and the headers of
 //! packets.

@@ -1,4 +1,7 @@
 //! The benchmark report, as a text table and as JSON.
+//!
+//! In a *closed* loop each request follows the previous response, which shows throughput. In an
+//! *open* loop requests are sent at a fixed rate, which shows latency (see `load`).
 
 use std::fmt::Write;
 
@@ -382,7 +385,8 @@ pub fn machine() -> MachineInfo {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let find_field = |text: &str, key: &str| {
         let line = text.lines().find(|line| line.starts_with(key))?;
-        Some(line.split_once(':')?.1.trim().to_owned())
+        let (_, value) = line.split_once(':')?;
+        Some(value.trim().to_owned())
     };
 
     let memory_kib = find_field(&read("/proc/meminfo"), "MemTotal")

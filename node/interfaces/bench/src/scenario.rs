@@ -1,4 +1,5 @@
-//! The scenarios, and the requests that each of them sends.
+//! The scenarios of the Dapr API benchmark, and the requests that each of them sends. Requests are
+//! encoded before a run, so that the load generator spends no time on that.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -158,7 +159,7 @@ pub struct SidecarTarget {
 pub fn requests(scenario: Scenario, target: &SidecarTarget) -> Option<Arc<[PreparedRequest]>> {
     let address = scenario.address(target)?;
     let post = |path: String| PreparedRequest::from(target.post(address, &path));
-    let method = |method: &str, actors: usize| -> Arc<[PreparedRequest]> {
+    let actor_calls = |method: &str, actors: usize| -> Arc<[PreparedRequest]> {
         (0..actors)
             .map(|n| post(target.actor_path(&n.to_string(), &format!("method/{method}"))))
             .collect()
@@ -169,8 +170,8 @@ pub fn requests(scenario: Scenario, target: &SidecarTarget) -> Option<Arc<[Prepa
         Scenario::Invoke => {
             Arc::from([post(format!("/v1.0/invoke/{}/method/echo", target.app_id))])
         }
-        Scenario::Noop => method("noop", target.actors),
-        Scenario::ReadWrite => method("rw", target.actors),
+        Scenario::Noop => actor_calls("noop", target.actors),
+        Scenario::ReadWrite => actor_calls("rw", target.actors),
         Scenario::HotNoop => Arc::from([post(target.actor_path("hot", "method/noop"))]),
         Scenario::HotReadWrite => Arc::from([post(target.actor_path("hot", "method/rw"))]),
         Scenario::GrpcNoop => (0..target.actors)
@@ -268,12 +269,12 @@ impl SidecarTarget {
 
     fn post_body(&self, address: SocketAddr, path: &str, content_type: &str, body: &[u8]) -> Bytes {
         let mut headers = vec![("content-type", content_type)];
-        headers.extend(
-            self.token
-                .as_deref()
-                .filter(|_| address == self.dapr)
-                .map(|token| ("dapr-api-token", token)),
-        );
+        // Only the sidecar needs the token; the app does not.
+        if address == self.dapr
+            && let Some(token) = self.token.as_deref()
+        {
+            headers.push(("dapr-api-token", token));
+        }
         http::request("POST", path, &address.to_string(), &headers, body)
     }
 

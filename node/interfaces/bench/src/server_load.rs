@@ -53,10 +53,14 @@ impl ServerRun<'_> {
         let outcome = outcome?;
 
         let sent = outcome.latencies.len() + outcome.errors();
+        let cpu_us = match cpu_usage {
+            Some(cpu_usage) if !self.processes.is_empty() && sent > 0 => {
+                Some(cpu_usage.time.as_secs_f64() * 1e6 / sent as f64)
+            }
+            Some(_) | None => None,
+        };
         let run = ScenarioRun {
-            cpu_us: cpu_usage
-                .filter(|_| !self.processes.is_empty() && sent > 0)
-                .map(|cpu_usage| cpu_usage.time.as_secs_f64() * 1e6 / sent as f64),
+            cpu_us,
             ..ScenarioRun::from_outcome(self.name, self.connections, ArrivalModel::Closed, &outcome)
         };
         eprintln!("{}", report::progress_line(&run));

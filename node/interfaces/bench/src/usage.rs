@@ -25,9 +25,10 @@ pub async fn during<T>(processes: &[u32], work: impl Future<Output = T>) -> (T, 
     let result = work.await;
     let after = read_thread_usage(processes);
 
-    let usage = before
-        .zip(after)
-        .map(|(before, after)| difference(&before, &after));
+    let usage = match (before, after) {
+        (Some(before), Some(after)) => Some(difference(&before, &after)),
+        (None, _) | (_, None) => None,
+    };
     (result, usage)
 }
 
@@ -38,7 +39,8 @@ pub fn resident_memory(processes: &[u32]) -> Option<u64> {
         let line = status
             .lines()
             .find_map(|line| line.strip_prefix("VmRSS:"))?;
-        Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+        let kibibytes = line.split_whitespace().next()?.parse::<u64>().ok()?;
+        Some(kibibytes << 10)
     };
     processes.iter().map(read_rss).sum()
 }

@@ -1,4 +1,5 @@
-//! A connection for prepared requests, over HTTP/1.1, gRPC or the protocol of NATS.
+//! One connection type for HTTP/1.1, gRPC and the protocol of NATS, so that the same load generator
+//! can send all three.
 
 use std::io;
 use std::net::SocketAddr;

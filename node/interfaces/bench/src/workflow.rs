@@ -94,6 +94,7 @@ pub fn run(args: &WorkflowBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
         } else {
             let node_flags = args.node_flags.clone();
             let node_args = BenchArgs {
+                // `--self`: start a node with the echo app.
                 own: true,
                 node_flags,
                 ..BenchArgs::parse_from(["callboard bench"])
@@ -218,14 +219,15 @@ impl WorkflowBench<'_> {
         let outcome = outcome?;
 
         let instances = outcome.latencies.len().max(1) as f64;
-        let commits = self
-            .log_entries()
-            .await?
-            .zip(before)
-            .map(|(after, before)| (after - before) / instances);
-        let cpu_us = cpu_usage
-            .filter(|_| !processes.is_empty())
-            .map(|cpu_usage| cpu_usage.time.as_secs_f64() * 1e6 / instances);
+        let commits = match (before, self.log_entries().await?) {
+            (Some(before), Some(after)) => Some((after - before) / instances),
+            (None, _) | (_, None) => None,
+        };
+        let cpu_us = if processes.is_empty() {
+            None
+        } else {
+            cpu_usage.map(|cpu_usage| cpu_usage.time.as_secs_f64() * 1e6 / instances)
+        };
 
         let run = ScenarioRun {
             cpu_us,
@@ -257,7 +259,8 @@ impl WorkflowBench<'_> {
             warm_up,
             duration,
         };
-        run.measure(requests.to_vec(), requests.to_vec(), RepeatMode::Forever)
+        let warm_up_requests = requests.to_vec();
+        run.measure(warm_up_requests, requests.to_vec(), RepeatMode::Forever)
             .await
     }
 

@@ -1,8 +1,8 @@
 //! The worker of `callboard bench workflow`. Its workflow passes a number through five activities,
 //! and each adds one.
 //!
-//! It uses only what every version of Dapr has: whole histories, and the older method for the
-//! response to a turn.
+//! It uses only what every version of Dapr has: whole histories, and the older method
+//! `CompleteOrchestratorTask` for the response to a workflow's turn.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -64,7 +64,7 @@ pub fn connect(address: SocketAddr, token: Option<&str>) -> anyhow::Result<HubCl
     ))
 }
 
-/// Handles work items until one belongs to another workflow. That item is left to the app's own
+/// Handles work items until one belongs to a different workflow. That item is left to the app's own
 /// workers, and an error is returned.
 pub async fn serve(mut client: HubClient) -> anyhow::Error {
     loop {
@@ -84,8 +84,8 @@ pub async fn serve(mut client: HubClient) -> anyhow::Error {
 
 /// Handles a work item and sends the response in the background.
 ///
-/// Returns `None` if the item belongs to another workflow. A lost response shows up as an instance
-/// that does not end.
+/// Returns `None` if the item belongs to a different workflow. A lost response shows up as an
+/// instance that does not end.
 fn handle_work_item(mut client: HubClient, item: WorkItem) -> Option<()> {
     let completion_token = item.completion_token;
     match item.request {
@@ -108,7 +108,7 @@ fn handle_work_item(mut client: HubClient, item: WorkItem) -> Option<()> {
     Some(())
 }
 
-/// Replays the history and decides the next action. Returns `None` for another workflow.
+/// Replays the history and decides the next action. Returns `None` for a different workflow.
 fn replay(turn: WorkflowRequest) -> Option<WorkflowResponse> {
     let mut number = None;
     let mut scheduled = 0;
@@ -163,12 +163,12 @@ fn replay(turn: WorkflowRequest) -> Option<WorkflowResponse> {
     })
 }
 
+/// Runs the activity. Returns `None` if the task belongs to a different workflow.
 fn add_one(task: ActivityRequest) -> Option<ActivityResponse> {
-    let number: i64 = task
-        .input
-        .filter(|_| task.name == WORKFLOW_NAME)?
-        .parse()
-        .ok()?;
+    if task.name != WORKFLOW_NAME {
+        return None;
+    }
+    let number: i64 = task.input?.parse().ok()?;
     let result = Some(number.saturating_add(1).to_string());
     let instance_id = task.workflow_instance?.instance_id;
     Some(ActivityResponse {

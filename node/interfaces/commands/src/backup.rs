@@ -1,7 +1,8 @@
 //! `callboard backup URL`: makes one backup of the running cluster.
 //!
-//! The driver runs in this process, and reads the cluster over its API. So the directory and the
-//! credentials of the bucket are those of the operator, and no node sees the key.
+//! The driver, which copies the data into the backup, runs in this process and reads the cluster
+//! over its API. So the directory and the credentials of the bucket are those of the operator, and
+//! no node sees the encryption key.
 
 use std::io::Write;
 use std::time::Duration;

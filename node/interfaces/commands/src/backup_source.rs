@@ -1,4 +1,5 @@
-//! The source of `callboard backup`: a cluster read through its HTTP API. The server side is in
+//! The source of `callboard backup`: a cluster read through its HTTP API. It offers pages of rows,
+//! changes, and *cuts*, the points at which a backup can be restored. The server side is in
 //! `node/blocks/backup/src/admin.rs`.
 
 use std::sync::OnceLock;
@@ -28,8 +29,8 @@ pub struct ApiSource {
     nodes: Vec<OperatorClient>,
     /// The number of failovers so far, which selects the current node.
     failovers: AtomicUsize,
-    /// The cluster of the first cut. A node of another cluster may get the port of a node that has
-    /// stopped.
+    /// The id of the cluster that made the first cut. Later cuts are checked against it, because a
+    /// node of a different cluster may get the port of a node that has stopped.
     cluster: OnceLock<String>,
 }
 

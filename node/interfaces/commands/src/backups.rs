@@ -1,4 +1,7 @@
 //! `backups`: lists the backups under a URL, or verifies one. It needs no node.
+//!
+//! A *cut* is a point at which a backup can be restored. A backup covers the time from its first
+//! cut to its last.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -50,7 +53,8 @@ impl BackupPlaceArgs {
             .key_file
             .clone()
             .or_else(|| env.get("CALLBOARD_BACKUP_KEY_FILE").map(PathBuf::from));
-        // An empty variable indicates a bug in a script, and must not turn the encryption off.
+        // An empty variable indicates a bug in a script, and must not turn the encryption off. So
+        // it is passed on as an empty key instead of counting as unset.
         let empty_key_if_blank = || env.is_blank(KEY_VARIABLE).then(String::new);
         let key = BackupKey::load(file.as_deref(), |name| {
             env.get(name).map(str::to_owned).or_else(empty_key_if_blank)

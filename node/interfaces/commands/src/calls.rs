@@ -1,5 +1,5 @@
-//! `calls`: lists the running turns and deliveries, the calls that wait for them, and
-//! deadlocks.
+//! `calls`: lists the running turns and deliveries, the calls that wait for them, and deadlocks. A
+//! *delivery* is a request that an app handles outside an actor, such as an event.
 
 use std::io::Write;
 
@@ -223,12 +223,13 @@ pub fn unresponsive_line(unresponsive: &[String], nodes: &NodesAnswer) -> Option
         .iter()
         .map(|node| table::printable(&node_name(node, nodes)))
         .collect();
-    (!names.is_empty()).then(|| {
-        format!(
-            "This lacks the nodes that have not answered: {}.",
-            names.join(", ")
-        )
-    })
+    if names.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "This lacks the nodes that have not answered: {}.",
+        names.join(", ")
+    ))
 }
 
 fn node_name(id: &str, nodes: &NodesAnswer) -> String {

@@ -1,4 +1,4 @@
-//! A small HTTP client for the command line.
+//! A small HTTP/1.1 client with which commands reach a node's API, over TCP, TLS or a Unix socket.
 
 use std::time::Duration;
 
@@ -207,8 +207,10 @@ impl ApiRequest {
     /// Adds the `dapr-api-token` header if there is a token.
     #[must_use]
     pub fn with_api_token(mut self, token: Option<&str>) -> Self {
-        self.headers
-            .extend(token.map(|token| ("dapr-api-token".to_owned(), token.to_owned())));
+        if let Some(token) = token {
+            self.headers
+                .push(("dapr-api-token".to_owned(), token.to_owned()));
+        }
         self
     }
 

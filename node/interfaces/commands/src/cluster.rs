@@ -322,12 +322,13 @@ pub fn show_reminders(listing: RemindersAnswer, out: &mut impl Write) -> io::Res
 /// Removes the units that are zero from a duration such as `0h0m5s0ms0μs`. Other texts do not
 /// change.
 fn strip_zero_units(period: &str) -> String {
+    if !period.ends_with("μs") {
+        return period.to_owned();
+    }
+
     let mut rest = period;
     let mut stripped = String::new();
-    while let Some(unit_start) = rest
-        .find(|c: char| !c.is_ascii_digit())
-        .filter(|_| period.ends_with("μs"))
-    {
+    while let Some(unit_start) = rest.find(|c: char| !c.is_ascii_digit()) {
         let end = rest[unit_start..]
             .find(|c: char| c.is_ascii_digit())
             .map_or(rest.len(), |next| unit_start + next);
@@ -406,7 +407,7 @@ pub async fn state_export(
     };
 
     let mut printed = 0;
-    let mut warning = Some(NO_SNAPSHOT_WARNING);
+    let mut has_warned = false;
     while let Some(limit) = args.range.next_limit(printed) {
         let page_request = GetState {
             limit,
@@ -423,8 +424,9 @@ pub async fn state_export(
         let mut page = PageProgress::default();
         page.write_rows(&lines.0, out)?;
         printed += page.rows;
-        if let Some(warning) = warning.take_if(|_| page.has_workflows) {
-            writeln!(io::stderr(), "{warning}")?;
+        if page.has_workflows && !has_warned {
+            writeln!(io::stderr(), "{NO_SNAPSHOT_WARNING}")?;
+            has_warned = true;
         }
 
         request.after = page.next_cursor(limit.0, request.after.as_deref());
@@ -485,7 +487,8 @@ impl PageProgress {
             self.cursor = fields.cursor;
             self.has_workflows |= fields.actor_type.as_deref().is_some_and(is_workflow_type);
 
-            // Import marks describe this cluster and are not app data.
+            // Import marks, the cluster's own notes about imports, are not app data, so they are
+            // not exported.
             if fields.store.as_deref() == Some(import_mark::STORE) {
                 self.skipped += 1;
             } else if !self.ended_early {
@@ -496,7 +499,8 @@ impl PageProgress {
         Ok(())
     }
 
-    /// Returns the cursor of the next page, or `None` after the last page.
+    /// Returns the cursor of the next page, or `None` after the last page. A cursor equal to
+    /// `after`, at which this page began, also ends the export, which would otherwise loop forever.
     pub fn next_cursor(self, limit: usize, after: Option<&str>) -> Option<String> {
         let continues = self.ended_early || self.rows + self.skipped >= limit;
         self.cursor

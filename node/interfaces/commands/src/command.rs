@@ -154,8 +154,8 @@ impl ClientCommand {
         env: &ProcessEnv,
         program: ProgramName,
     ) -> LocalBoxFuture<'_, anyhow::Result<u8>> {
-        // With the box, all commands compile in this crate. An `async fn` compiles in the crate
-        // that awaits it.
+        // The box makes all commands compile in this crate. An `async fn` would be compiled in the
+        // crate that awaits it.
         Box::pin(async move { self.dispatch(env, program, &mut std::io::stdout()).await })
     }
 

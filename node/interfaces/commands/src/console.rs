@@ -51,10 +51,10 @@ pub async fn run(
 /// Returns the link to the console of the node whose API is at `url`, and remarks for the user.
 fn console_link(entry: &ConsoleEntry, url: &str) -> anyhow::Result<(String, Vec<String>)> {
     let (scheme, authority) = url.split_once("://").unwrap_or(("http", url));
-    let host_and_port = authority
-        .rsplit_once(':')
-        .filter(|_| !authority.starts_with(UNIX_SOCKET_PREFIX));
-    let mut host = host_and_port.map_or(LOOPBACK, |(host, _)| host);
+    let mut host = match authority.rsplit_once(':') {
+        Some((host, _port)) if !authority.starts_with(UNIX_SOCKET_PREFIX) => host,
+        Some(_) | None => LOOPBACK,
+    };
     let is_local = host == "localhost"
         || host
             .trim_matches(['[', ']'])
@@ -62,7 +62,10 @@ fn console_link(entry: &ConsoleEntry, url: &str) -> anyhow::Result<(String, Vec<
             .is_ok_and(|ip| ip.is_loopback());
 
     let mut remarks = Vec::new();
-    if let Some(port) = entry.port.filter(|_| entry.local_only && !is_local) {
+    if entry.local_only
+        && !is_local
+        && let Some(port) = entry.port
+    {
         remarks.push(format!(
             "Only {host} reaches this console. From elsewhere: ssh -L \
              {port}:{LOOPBACK}:{port} {host}"
@@ -73,7 +76,8 @@ fn console_link(entry: &ConsoleEntry, url: &str) -> anyhow::Result<(String, Vec<
         remarks.push("The link logs in once, within five minutes.".to_owned());
     }
 
-    // Few certificates name loopback, and the console needs no TLS there.
+    // Few certificates are valid for a loopback address, and the console needs no TLS there. So a
+    // loopback link uses TLS only if the user has reached the API that way.
     let wants_tls = if is_local {
         scheme == "https"
     } else {

@@ -4,6 +4,9 @@
 //! Nodes have different data, so if the user did not name a node, a message on stderr names the one
 //! that was chosen. For a command about the cluster any of its nodes on this machine is chosen. For
 //! a command about a node itself, the user must choose if there are several.
+//!
+//! A node's *realm* says which user runs it, and whether its data is ephemeral. A command stays in
+//! one realm.
 
 use std::io::Write;
 use std::sync::{Once, OnceLock};
@@ -117,10 +120,10 @@ impl<'a> ClientContext<'a> {
     /// Returns the realm of the ephemeral node whose app has started this command, as a test does.
     /// There, an app id must not select the real app of that name.
     fn ephemeral_realm(&self, running: &[RunningNode]) -> Option<NodeRealm> {
-        let port = self
-            .env
-            .get("DAPR_HTTP_PORT")
-            .filter(|_| self.selector.address.is_none())?;
+        if self.selector.address.is_some() {
+            return None;
+        }
+        let port = self.env.get("DAPR_HTTP_PORT")?;
         let node = local_tokens::node_at(&ApiEndpoint::parse(port).ok()?, running)?;
         node.realm.ephemeral.then_some(node.realm)
     }
@@ -224,7 +227,8 @@ impl<'a> ClientContext<'a> {
         Ok(chosen.endpoint)
     }
 
-    /// Extends `error` with a hint about hidden services or leftover data, if no node was found.
+    /// Extends `error` with a hint about systemd services that only root can see, or leftover data,
+    /// if no node was found.
     fn add_discovery_hint(&self, error: anyhow::Error, running: &[RunningNode]) -> anyhow::Error {
         if running.is_empty() && self.registry.has_hidden_services() {
             return anyhow!("{error}. Only root finds the nodes that systemd runs here: use sudo");
@@ -335,23 +339,27 @@ fn choose_any_in_cluster(
     candidates: &[RunningNode],
     scope: CommandScope,
 ) -> Option<anyhow::Result<ChosenNode>> {
-    let first = candidates
-        .first()
-        .filter(|_| scope == CommandScope::Cluster)?;
-    candidates
+    if scope != CommandScope::Cluster {
+        return None;
+    }
+    let first = candidates.first()?;
+    if !candidates
         .iter()
         .all(|other| other.shares_cluster_with(first))
-        .then(|| {
-            let reason = format!(
-                "one of the {} nodes of cluster {} here",
-                candidates.len(),
-                first.cluster
-            );
-            Ok(ChosenNode {
-                endpoint: ApiEndpoint::parse(&first.http_address)?,
-                reason: Some(reason),
-            })
-        })
+    {
+        return None;
+    }
+
+    let reason = format!(
+        "one of the {} nodes of cluster {} here",
+        candidates.len(),
+        first.cluster
+    );
+    let chosen = ApiEndpoint::parse(&first.http_address).map(|endpoint| ChosenNode {
+        endpoint,
+        reason: Some(reason),
+    });
+    Some(chosen)
 }
 
 /// Formats an error with one line for each node, and the flag that selects only that node.
@@ -370,9 +378,10 @@ fn ambiguity_message(candidates: &[RunningNode]) -> String {
         } else {
             "node"
         };
-        match has_unique_app_id {
-            true => format!("\n  --app-id {id}  ({kind} {node} at {address})"),
-            false => format!("\n  --address {address}  ({kind} {node} of app id {id})"),
+        if has_unique_app_id {
+            format!("\n  --app-id {id}  ({kind} {node} at {address})")
+        } else {
+            format!("\n  --address {address}  ({kind} {node} of app id {id})")
         }
     };
 

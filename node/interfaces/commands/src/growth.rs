@@ -76,12 +76,16 @@ pub async fn partitions(
 
     let context = &context.with_node(report.node);
     let mut status = send_with_retries(context, &GetStatus {}).await?;
-    // A repeat of an interrupted command waits for the same number.
+    // If a split is under way, its goal is the default. So repeating an interrupted command does
+    // not double the partitions again.
     let default_count = status
         .partitions
         .splitting_to
         .unwrap_or(2 * status.partitions.total);
-    let count = to.map_or_else(|| u32::try_from(default_count), Ok)?;
+    let count = match to {
+        Some(count) => count,
+        None => u32::try_from(default_count)?,
+    };
     send_with_retries(context, &SplitPartitions { count }).await?;
 
     let mut last_printed = String::new();
@@ -274,11 +278,12 @@ where
         attempts += 1;
         match context.request(request.clone()).await {
             Err(error)
-                if error.has_status(StatusCode::SERVICE_UNAVAILABLE) && attempts < MAX_ATTEMPTS => {
+                if error.has_status(StatusCode::SERVICE_UNAVAILABLE) && attempts < MAX_ATTEMPTS =>
+            {
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             response => return response,
         }
-        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 

@@ -75,14 +75,22 @@ struct ImportTarget<'a> {
     totals: LoadTotals,
 }
 
-/// The actors of the next request.
+/// One round of the import: the actors that are sent in the next request.
 #[derive(Default)]
 struct ImportRound {
     actors: Vec<LoadedActor>,
-    /// One entry per element of `actors`: the digest to record in the progress file, and whether it
-    /// adds to the actor count.
-    receipts: Vec<(RequestDigest, bool)>,
+    /// One entry per element of `actors`.
+    receipts: Vec<ImportReceipt>,
     size: RoundSize,
+}
+
+/// What is recorded once the cluster has committed one element of a round.
+#[derive(Clone, Copy)]
+struct ImportReceipt {
+    /// The digest for the progress file.
+    digest: RequestDigest,
+    /// Whether it adds to the actor count: it is an actor's first batch, and not of a state store.
+    is_counted: bool,
 }
 
 pub async fn run(
@@ -153,7 +161,9 @@ pub async fn run(
     result?;
 
     mark_imported(&sources, cluster);
-    if let Some(Err(error)) = target.progress.map(ImportProgress::remove) {
+    if let Some(progress) = target.progress
+        && let Err(error) = progress.remove()
+    {
         print_note(format_args!(
             "The list of what is imported cannot be removed: {error}"
         ));
@@ -164,7 +174,7 @@ pub async fn run(
     Ok(0)
 }
 
-/// Takes each directory as a source, only once even if several paths lead to it.
+/// Locks each directory as a source, only once even if several paths lead to it.
 fn lock_sources(directories: &[PathBuf]) -> anyhow::Result<BTreeMap<PathBuf, ImportSource>> {
     let mut sources: BTreeMap<PathBuf, ImportSource> = BTreeMap::new();
     for directory in directories {
@@ -257,12 +267,14 @@ async fn import_sources(
     })
 }
 
-/// Fails if the batch belongs to a state store whose layout conflicts with the cluster's.
+/// Fails if the batch belongs to a state store whose layout (`partitionBy`) conflicts with the
+/// cluster's.
 async fn check_layout(context: &ClientContext<'_>, batch: ImportBatch) -> anyhow::Result<()> {
     // Yield, so that the task that watches for signals can run.
     tokio::task::consume_budget().await;
 
-    if let Some(ActorOp::Upsert { key, .. }) = batch.ops.first().filter(|_| batch.is_first)
+    if batch.is_first
+        && let Some(ActorOp::Upsert { key, .. }) = batch.ops.first()
         && let Some(layout) = SourceLayout::from_row(&batch.actor, key)
         && !layout.fits(context).await?
     {
@@ -381,9 +393,11 @@ impl LatestReplicas {
             .map(|(_, child)| child)
             .max();
 
-        last_child
-            .and_then(|child| map.parent_range(child))
-            .map_or_else(|| reader.clone(), |split| reader.within(split.halves()[0]))
+        let Some(split_range) = last_child.and_then(|child| map.parent_range(child)) else {
+            return reader.clone();
+        };
+        let kept_half = split_range.halves()[0];
+        reader.within(kept_half)
     }
 }
 
@@ -425,9 +439,11 @@ impl ImportTarget<'_> {
                     continue;
                 }
 
-                ops.iter().for_each(|op| round.size.add(&actor, op));
+                for op in &ops {
+                    round.size.add(&actor, op);
+                }
                 let is_counted = is_first && !bucket::is_bucket_namespace(&actor.namespace);
-                round.receipts.push((digest, is_counted));
+                round.receipts.push(ImportReceipt { digest, is_counted });
                 round.actors.push(LoadedActor { actor, ops });
 
                 if round.size.is_full() {
@@ -454,9 +470,13 @@ impl ImportTarget<'_> {
         let progress = &mut self.progress;
         let mut actor_count = 0;
         let on_commit = |index: usize| {
-            let (digest, is_counted) = receipts[index];
-            actor_count += u64::from(is_counted);
-            if let Some(Err(error)) = progress.as_mut().map(|progress| progress.add(digest)) {
+            let ImportReceipt { digest, is_counted } = receipts[index];
+            if is_counted {
+                actor_count += 1;
+            }
+            if let Some(file) = progress.as_mut()
+                && let Err(error) = file.add(digest)
+            {
                 print_note(format_args!(
                     "If this import is interrupted, parts of it will be done again: {error}"
                 ));

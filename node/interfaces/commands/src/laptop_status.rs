@@ -26,9 +26,10 @@ pub fn lines(status: &StatusAnswer, nodes: &[ListedNode]) -> [String; 3] {
         status.name.as_deref().unwrap_or_default(),
     );
 
-    let data = match status.ephemeral {
-        true => "Data: temporary (--ephemeral). It is gone when its node ends.",
-        false => "Data: kept on disk, in one copy. For more copies, see `callboard help clusters`.",
+    let data = if status.ephemeral {
+        "Data: temporary (--ephemeral). It is gone when its node ends."
+    } else {
+        "Data: kept on disk, in one copy. For more copies, see `callboard help clusters`."
     };
     let total = status.partitions.total;
     let splits = status
@@ -62,12 +63,15 @@ fn format_apps(nodes: &[&ListedNode]) -> String {
         }
     }
 
-    let app_list = apps.into_iter().map(|(app, types)| match types.is_empty() {
-        true => app.to_owned(),
-        false => format!(
-            "{app} (actors: {})",
-            join_truncated(types.into_iter().collect())
-        ),
+    let app_list = apps.into_iter().map(|(app, types)| {
+        if types.is_empty() {
+            app.to_owned()
+        } else {
+            format!(
+                "{app} (actors: {})",
+                join_truncated(types.into_iter().collect())
+            )
+        }
     });
     let app_list = join_truncated(app_list.collect());
     format!(

@@ -6,6 +6,11 @@
 //! storage node of this machine. No command opens the store of a running node; they query the node
 //! instead.
 //!
+//! Most modules are one command or a family of them, and `command` shows which. The others are
+//! shared: `context` and `local_tokens` choose the node and the token; `client`, `tls`,
+//! `operator_client` and `paging` send the requests; `table`, `terminal` and `progress_line` print;
+//! `loader` and `store_layout` write rows for `import` and `restore`.
+//!
 //! # Terms
 //!
 //! - A *parked* event is one that a consumer group has given up on, kept for an operator to

@@ -9,8 +9,8 @@
 //! ```
 //!
 //! Reminders are loaded last, so that none fires at an actor whose state is still missing. So are
-//! the heads of shards, without which no event is delivered. Most registry rows come after the rows
-//! that they point to. All these deferred rows wait in an unnamed temporary file.
+//! the head rows of pub/sub shards, without which no event is delivered. Most registry rows come
+//! after the rows that they point to. All these deferred rows wait in an unnamed temporary file.
 //!
 //! Only one request is in flight at a time, so the cluster always has a prefix of the sequence, and
 //! a single number says where to resume.
@@ -63,8 +63,10 @@ pub struct RowLoader {
     client: ImportClient,
     mode: LoadMode,
     round: LoadRound,
-    /// The table of the registry rows for the next request, and their bytes.
-    registry: (Option<u8>, Vec<u8>),
+    /// The table that all of `registry_rows` belong to: the first byte of their keys.
+    registry_table: Option<u8>,
+    /// The encoded rows of the service registry for the next request.
+    registry_rows: Vec<u8>,
     /// The rows that are loaded last, as JSON lines.
     deferred: Option<BufWriter<File>>,
     deferred_rows: u64,
@@ -74,7 +76,8 @@ pub struct RowLoader {
     steps: u64,
     /// The highest revision that the source is known to have issued.
     highest_revision: u64,
-    /// The revision above which the cluster's revisions have been raised.
+    /// The revision above which the cluster's revisions have been raised, so that no ETag of the
+    /// source is issued again.
     raised_above: Option<u64>,
     /// The number of restore steps that the cluster has recorded as complete.
     recorded_steps: u64,
@@ -87,7 +90,8 @@ impl RowLoader {
             client: ImportClient::new(node),
             mode,
             round: LoadRound::default(),
-            registry: (None, Vec::new()),
+            registry_table: None,
+            registry_rows: Vec::new(),
             deferred: None,
             deferred_rows: 0,
             last_actor: None,
@@ -121,7 +125,8 @@ impl RowLoader {
                 );
                 !is_stored_first(key)
             }
-            // The owner forgets the idempotency keys of an actor when it replaces the actor.
+            // Idempotency keys are loaded last, because the owner forgets those of an actor when it
+            // replaces the actor.
             BackupRecord::State { actor, .. }
                 if is_actor_idempotency_namespace(&actor.namespace) =>
             {
@@ -132,6 +137,7 @@ impl RowLoader {
                 &*actor.namespace == SHARDS_NAMESPACE && key.as_str() == HEAD_KEY
             }
             // In an export, these reminders come long after the rows of their instance.
+            // `begin_actor` is not called, since it would delete those rows again.
             BackupRecord::Reminder { actor, .. } if actor.is_workflow_instance() => true,
             BackupRecord::Reminder { actor, .. } => {
                 self.begin_actor(actor).await?;
@@ -265,40 +271,41 @@ impl RowLoader {
     }
 
     /// Adds an operation to the current round, flushing first if it does not fit.
-    async fn add(&mut self, actor: &ActorKey, op: ActorOp) -> anyhow::Result<()> {
-        let mut pending = Some(op);
-        while let Some(op) = pending.take().and_then(|op| self.round.add(actor, op)) {
+    async fn add(&mut self, actor: &ActorKey, mut op: ActorOp) -> anyhow::Result<()> {
+        while let Some(rejected) = self.round.add(actor, op) {
             self.flush().await?;
-            pending = Some(op);
+            op = rejected;
         }
         Ok(())
     }
 
-    /// Buffers a registry row, flushing first if it is for another table or does not fit.
+    /// Buffers a registry row, flushing first if it is for a different table or does not fit.
     async fn add_to_registry(&mut self, key: &[u8], value: &[u8]) -> anyhow::Result<()> {
         let table = key.first().copied();
-        if self.registry.0 != table
-            || self.registry.1.len() + key.len() + value.len() > MAX_REGISTRY_BYTES
+        if self.registry_table != table
+            || self.registry_rows.len() + key.len() + value.len() > MAX_REGISTRY_BYTES
         {
             self.flush().await?;
         }
 
-        self.registry.0 = table;
-        append_row(&mut self.registry.1, key, value);
+        self.registry_table = table;
+        append_row(&mut self.registry_rows, key, value);
         self.totals.registry += 1;
         Ok(())
     }
 
     /// Sends all buffered steps. In a restore, then records the step count in the cluster.
     async fn flush(&mut self) -> anyhow::Result<()> {
-        // A restore has raised the revisions at its beginning.
+        // Only an import raises the revisions here; a restore has done so at its beginning.
         if self.client.restore_run.is_none() && self.raised_above < Some(self.highest_revision) {
             self.client.raise_revisions(self.highest_revision).await?;
             self.raised_above = Some(self.highest_revision);
         }
 
-        let rows = std::mem::take(&mut self.registry.1);
-        if let Some(run) = self.client.restore_run.filter(|_| !rows.is_empty()) {
+        let rows = std::mem::take(&mut self.registry_rows);
+        if let Some(run) = self.client.restore_run
+            && !rows.is_empty()
+        {
             self.client
                 .send(RestoreRegistryRows { run }, rows.into())
                 .await
@@ -306,19 +313,13 @@ impl RowLoader {
         }
 
         let actors = self.round.take();
+        let overwrite = self.mode != LoadMode::Keep;
         self.client
-            .load(
-                &actors,
-                self.mode != LoadMode::Keep,
-                &mut self.totals,
-                |_| {},
-            )
+            .load(&actors, overwrite, &mut self.totals, |_| {})
             .await?;
 
-        if let Some(run) = self
-            .client
-            .restore_run
-            .filter(|_| self.recorded_steps < self.steps)
+        if let Some(run) = self.client.restore_run
+            && self.recorded_steps < self.steps
         {
             self.client
                 .request(RecordRestoreProgress {

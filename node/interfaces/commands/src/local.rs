@@ -1,4 +1,5 @@
-//! `list`, `logs` and `stop`: commands that use the registry of this machine's nodes.
+//! `list`, `logs` and `stop`: commands about the nodes of this machine. They call no API, but read
+//! the entry that each running node writes to disk (`NodeRegistry`).
 
 use std::fs::File;
 use std::io::Write;
@@ -151,14 +152,17 @@ fn to_json(entry: &RunningNode) -> Value {
             .unwrap_or_default()
     };
 
-    // A supervisor process sits between each program and the process that started it.
+    // A supervisor process sits between each program and the process that started it. So the app is
+    // the node's grandchild, and `run -f` is its grandparent.
     let app_pid = port_holder::children(entry.pid)
         .flat_map(port_holder::children)
         .next();
-    let launcher_pid = entry
-        .template
-        .as_ref()
-        .and_then(|_| port_holder::parent(port_holder::parent(entry.pid)?));
+    let is_from_run_file = entry.template.is_some();
+    let launcher_pid = if is_from_run_file {
+        port_holder::parent(entry.pid).and_then(port_holder::parent)
+    } else {
+        None
+    };
 
     json!({
         "appId": entry.app_id,
@@ -287,7 +291,8 @@ pub async fn stop(
     Ok(if total_stopped == 0 { 1 } else { exit_code })
 }
 
-/// Whether the node's process still runs. Its pid may belong to another process by now.
+/// Whether the node's process still runs. The start time is compared, because the pid may belong to
+/// a different process by now.
 fn is_running(entry: &RunningNode) -> bool {
     port_holder::start_ticks(entry.pid) == Some(entry.started_ticks)
 }
@@ -301,10 +306,12 @@ async fn stop_node(entry: &RunningNode) -> anyhow::Result<()> {
         entry.app_id
     );
 
-    let pid = i32::try_from(entry.pid).ok().and_then(Pid::from_raw);
-    let Some(pid) = pid.filter(|_| is_running(entry)) else {
+    let Some(pid) = i32::try_from(entry.pid).ok().and_then(Pid::from_raw) else {
         return Ok(());
     };
+    if !is_running(entry) {
+        return Ok(());
+    }
 
     kill_process(pid, Signal::TERM)?;
     let signalled_at = Instant::now();

@@ -1,4 +1,5 @@
-//! Finds the tokens of operators in the data directories of this machine's nodes.
+//! Finds the tokens of operators in the data directories of this machine's nodes, so that a user
+//! who can read a node's data need not pass a token to each command.
 
 use std::collections::BTreeSet;
 use std::net::{ToSocketAddrs, UdpSocket};
@@ -36,8 +37,8 @@ pub fn read(
 
 /// Finds the local node that listens at `endpoint`, which need not be its registered address.
 ///
-/// Returns `None` if nodes of several users claim the address: a service writes its own entry, so
-/// the entry cannot be trusted.
+/// Returns `None` if nodes of several users claim the address: a systemd service writes its own
+/// entry, so the entry cannot be trusted.
 pub fn node_at<'a>(endpoint: &ApiEndpoint, running: &'a [RunningNode]) -> Option<&'a RunningNode> {
     let is_registered = |entry: &&RunningNode| {
         ApiEndpoint::parse(&entry.http_address)
@@ -54,7 +55,7 @@ pub fn node_at<'a>(endpoint: &ApiEndpoint, running: &'a [RunningNode]) -> Option
 
     running.iter().find(is_registered).or_else(|| {
         let mut addresses = endpoint.authority.to_socket_addrs().ok()?;
-        // Only an address of this machine can be bound.
+        // Binding tests whether the address is local: only an address of this machine can be bound.
         let local_address = addresses.find(|address| UdpSocket::bind((address.ip(), 0)).is_ok())?;
         running
             .iter()

@@ -1,5 +1,5 @@
 //! `names`: lists which apps own actor types, consumer groups and services. It also shares, moves
-//! and frees them.
+//! and frees them. With `--name-owners`, only the apps that own a name may use it.
 
 use std::io::Write;
 

@@ -129,7 +129,10 @@ async fn wait_until_may_stop(
 
 /// Returns why no node may be stopped, or `None` if one may.
 fn stop_blockers(status: &StatusAnswer) -> Option<String> {
-    (!status.may_stop).then(|| match status.problems.as_slice() {
+    if status.may_stop {
+        return None;
+    }
+    Some(match status.problems.as_slice() {
         [] => "a node stops, or copies are moving".to_owned(),
         problems => problems
             .iter()
@@ -263,14 +266,13 @@ pub async fn run(
 
     let mut last_line = None;
     loop {
-        let response = send_with_retries(&client, operation, last_line.is_some()).await?;
+        let has_responded = last_line.is_some();
+        let response = send_with_retries(&client, operation, has_responded).await?;
         if response.done {
-            match args.form {
-                OutputForm::Json => print_json(&response, out)?,
-                OutputForm::Table => {
-                    writeln!(out, "{}", operation.success_message()).map(|()| 0)?
-                }
-            };
+            if args.form == OutputForm::Json {
+                return print_json(&response, out);
+            }
+            writeln!(out, "{}", operation.success_message())?;
             return Ok(0);
         }
 
@@ -435,14 +437,13 @@ fn zone_line(status: &StatusAnswer) -> Option<String> {
         })
         .collect();
 
-    Some(match needed.is_empty() {
-        true => {
-            "One zone may fail at this moment without loss of service, whichever it is.".to_owned()
-        }
-        false => format!(
+    Some(if needed.is_empty() {
+        "One zone may fail at this moment without loss of service, whichever it is.".to_owned()
+    } else {
+        format!(
             "Not every zone may fail at this moment. The cluster needs: {}.",
             needed.join(", ")
-        ),
+        )
     })
 }
 
@@ -491,6 +492,7 @@ fn partition_row(group: &ListedGroup) -> Vec<String> {
             .collect::<Vec<_>>()
             .join(", ")
     };
+    let is_moving = group.settled < group.version;
 
     vec![
         group.partition.to_string(),
@@ -499,7 +501,7 @@ fn partition_row(group: &ListedGroup) -> Vec<String> {
         optional(group.leader.as_ref().map(|node| &node.name)),
         names_with_role("voter"),
         names_with_role("learner"),
-        optional((group.settled < group.version).then_some("yes")),
+        optional(is_moving.then_some("yes")),
         optional(group.applied),
         group.lease_age_ms.map(human::millis).unwrap_or_default(),
     ]

@@ -116,6 +116,7 @@ impl<R: PagedRequest> RowPages<R> {
         let (rows, next) = R::take_rows(&mut response);
         self.rows.extend(rows);
         self.first_response.get_or_insert(response);
+        // A cursor that has not advanced also ends the list, which would otherwise loop forever.
         next.filter(|next| Some(next.as_str()) != after)
     }
 }

@@ -19,8 +19,9 @@ const ERASE: &str = "\r\x1b[2K";
 pub struct ProgressLine {
     /// The title of the current phase.
     title: String,
-    /// When that phase began, and which fraction was done then.
-    phase_start: (Instant, f64),
+    phase_started_at: Instant,
+    /// The fraction that was already done when the phase began.
+    phase_start_fraction: f64,
     next_update: Instant,
     is_terminal: bool,
     is_on_screen: bool,
@@ -32,7 +33,8 @@ impl ProgressLine {
         let is_terminal = std::io::stderr().is_terminal();
         Self {
             title: String::new(),
-            phase_start: (now, 0.0),
+            phase_started_at: now,
+            phase_start_fraction: 0.0,
             next_update: now + TERMINAL_INTERVAL,
             is_terminal,
             is_on_screen: false,
@@ -43,9 +45,10 @@ impl ProgressLine {
     /// its own estimate.
     pub fn show(&mut self, title: &str, fraction: f64, detail: &str) {
         let now = Instant::now();
-        if self.title != title || fraction < self.phase_start.1 {
+        if self.title != title || fraction < self.phase_start_fraction {
             self.title = title.to_owned();
-            self.phase_start = (now, fraction);
+            self.phase_started_at = now;
+            self.phase_start_fraction = fraction;
         }
 
         if now < self.next_update {
@@ -58,14 +61,18 @@ impl ProgressLine {
         };
         self.next_update = now + interval;
 
-        let (start_time, start_fraction) = self.phase_start;
-        let remaining = time_left(now - start_time, start_fraction, fraction);
+        let remaining = time_left(
+            now - self.phase_started_at,
+            self.phase_start_fraction,
+            fraction,
+        );
         let line = format_line(title, fraction, detail, remaining);
         self.is_on_screen = self.is_terminal;
         // The line may be lost if stderr is closed.
-        let _ = match self.is_terminal {
-            true => write!(std::io::stderr(), "{ERASE}{line}"),
-            false => writeln!(std::io::stderr(), "{line}"),
+        let _ = if self.is_terminal {
+            write!(std::io::stderr(), "{ERASE}{line}")
+        } else {
+            writeln!(std::io::stderr(), "{line}")
         };
     }
 
@@ -86,10 +93,11 @@ impl Drop for ProgressLine {
 /// Estimates the remaining time at the rate so far. Returns `None` if there was no progress during
 /// `elapsed`.
 fn time_left(elapsed: Duration, from: f64, to: f64) -> Option<Duration> {
+    if to <= from {
+        return None;
+    }
     let seconds = elapsed.as_secs_f64() * (1.0 - to) / (to - from);
-    Duration::try_from_secs_f64(seconds)
-        .ok()
-        .filter(|_| to > from)
+    Duration::try_from_secs_f64(seconds).ok()
 }
 
 fn format_line(title: &str, fraction: f64, detail: &str, remaining: Option<Duration>) -> String {

@@ -1,4 +1,8 @@
-//! `proxies`: deploys API proxies, and shows what they do.
+//! `proxies`: deploys the API proxies of the HTTP ingress, and shows what they do.
+//!
+//! The terms are Apigee's. A *bundle* has the files of a proxy, or of a *shared flow*, which is a
+//! list of steps that proxies call. It is imported as a numbered *revision*, and that is deployed
+//! in an *environment*.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -284,10 +288,11 @@ async fn deploy(
         .and_then(|number| number.parse().ok())
         .unwrap_or_default();
 
-    let warnings = match deploy_revision(context, kind, (&name, revision), environment).await {
+    let warnings = match deploy_revision(context, kind, &name, revision, environment).await {
         Ok(warnings) => warnings,
         Err(error) => {
-            // Removes what this command has imported. The node keeps a revision that is deployed.
+            // Removes the revision that this command has imported. That is safe even if it is
+            // deployed after all, because the node then refuses to delete it.
             let path = format!(
                 "/v1/o/callboard/{kind}/{}/revisions/{revision}",
                 percent_encode(&name)
@@ -315,9 +320,9 @@ async fn redeploy(
     environment: &str,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let mut deployed = deploy_revision(context, "apis", (name, revision), environment).await;
+    let mut deployed = deploy_revision(context, "apis", name, revision, environment).await;
     if deployed.as_ref().is_err_and(is_not_found) {
-        deployed = deploy_revision(context, "sharedflows", (name, revision), environment).await;
+        deployed = deploy_revision(context, "sharedflows", name, revision, environment).await;
     }
     deployed?;
 
@@ -356,7 +361,8 @@ async fn undeploy(
 async fn deploy_revision(
     context: &ClientContext<'_>,
     kind: &str,
-    (name, revision): (&str, u32),
+    name: &str,
+    revision: u32,
     environment: &str,
 ) -> anyhow::Result<Vec<String>> {
     let environment = percent_encode(environment);
@@ -403,6 +409,7 @@ fn check(
             Ok(bundle) if bundle.kind == BundleKind::SharedFlow => {
                 let mut shared = shared.clone();
                 shared.insert(bundle.name.clone(), bundle.files.clone());
+                // A shared flow is compiled through a stub proxy that calls it.
                 let compiled = compile(
                     stub_caller(bundle).source(&shared, &environment.settings),
                     &mut problems,
@@ -410,8 +417,9 @@ fn check(
                 compiled.is_none().then(|| problems.to_string())
             }
             Ok(bundle) => {
+                let is_named_by_user = paths.contains(path);
                 match compile(bundle.source(&shared, &environment.settings), &mut problems) {
-                    Some(proxy) if !paths.contains(path) => ProxyTable::new([Arc::new(proxy)])
+                    Some(proxy) if !is_named_by_user => ProxyTable::new([Arc::new(proxy)])
                         .err()
                         .map(|conflict| conflict.to_string()),
                     Some(proxy) => add_unless_conflicting(&mut proxies, proxy),
@@ -483,7 +491,7 @@ fn add_unless_conflicting(
     Some(conflict.to_string())
 }
 
-/// Waits up to `wait_seconds` seconds for a request to the proxy, and prints its steps.
+/// Waits up to `wait_seconds` for a request to the proxy, and prints its steps.
 async fn trace(
     context: &ClientContext<'_>,
     name: &str,

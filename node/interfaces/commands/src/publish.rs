@@ -66,7 +66,8 @@ pub async fn run(
         body: body.into(),
     };
 
-    // The app's id decides the event's source and its scopes, so no other node may take its place.
+    // The app's id decides the event's source and its scopes, so only that app's own node may
+    // publish it.
     let context = context.with_node(NodeSelector {
         app_id: args.publish_app_id,
         address: args.address,

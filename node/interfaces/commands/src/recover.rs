@@ -44,10 +44,14 @@ pub async fn run(
         .await?;
 
     match form {
-        OutputForm::Json => drop(print_json(&response, out)?),
-        OutputForm::Table => report_lines(&response)
-            .iter()
-            .try_for_each(|line| writeln!(out, "{line}"))?,
+        OutputForm::Json => {
+            print_json(&response, out)?;
+        }
+        OutputForm::Table => {
+            for line in report_lines(&response) {
+                writeln!(out, "{line}")?;
+            }
+        }
     }
 
     if !args.accept_data_loss {
@@ -76,7 +80,8 @@ pub async fn run(
     Ok(0)
 }
 
-/// Waits until the cluster has this recovery generation and every partition has an owner.
+/// Waits until the cluster has this recovery generation, which each recovery raises, and every
+/// partition has an owner.
 async fn wait_until_serving(context: &ClientContext<'_>, generation: u64) -> anyhow::Result<()> {
     for _ in 0..MAX_POLLS {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -1,14 +1,18 @@
 //! `restore`: loads a backup, or selected actors from it, into a running cluster.
 //!
-//! 1. Ask the cluster what it has. A whole backup needs an empty one, `--overwrite`, or the mark of
-//!    the same restore.
+//! The cluster records an unfinished (*open*) restore and its progress in a row, the *mark*, so
+//! that the same command can resume it. Each such attempt is a *run*.
+//!
+//! 1. Ask the cluster what it has. A whole backup needs an empty cluster, `--overwrite`, or the
+//!    mark of the same restore.
 //! 2. Read and check the whole backup. Until here nothing is written.
-//! 3. Begin a run. The cluster holds what the restore covers, checks again what it has, and raises
-//!    its revisions.
-//! 4. Give the rows to the loader, which keeps a mark of its progress in the cluster.
+//! 3. Begin a run. The cluster stops serving what the restore covers, checks again what it has, and
+//!    raises its revisions, so that it issues no ETag of the backup again.
+//! 4. Give the rows to the loader, which records its progress in the mark.
 //! 5. Complete the run. The cluster serves the data.
 //!
-//! The fencing tokens of activations need no such step: each contains the id of its cluster.
+//! Unlike revisions, the fencing tokens of activations need not be raised: each contains the id of
+//! its cluster.
 
 mod selection;
 
@@ -101,10 +105,10 @@ pub async fn run(
         node,
     } = args;
     let context = context.with_node(node);
-    let store = place
-        .filter(|_| !abandon)
-        .map(|place| place.open(context.env))
-        .transpose()?;
+    let store = match place {
+        Some(location) if !abandon => Some(location.open(context.env)?),
+        Some(_) | None => None,
+    };
     let node = context.client()?;
     let client = ImportClient::new(node.clone());
     let Some(store) = store else {
@@ -136,6 +140,7 @@ pub async fn run(
     let open = open.context("the node's answer names no restore")?;
     describe_run(&open, &target, &point, &contents, out)?;
 
+    // A restore that is completing has written all rows, so the loader skips every step.
     let completed_steps = if open.phase == RestorePhase::Completing {
         u64::MAX
     } else {
@@ -205,7 +210,8 @@ fn report_outcome(
     unseen: &UnseenNames,
     out: &mut impl Write,
 ) -> anyhow::Result<()> {
-    // The backup may only have the deletion of an actor.
+    // Reading the backup may have found the actor's name only in its deletion. Then nothing was
+    // loaded.
     ensure!(
         selection.is_whole() || totals.actors + totals.actor_rows.reminders.written > 0,
         "{NO_SUCH_ACTOR}"
@@ -398,13 +404,10 @@ async fn check_layouts(
         }
 
         let conflicting_layout = Some(layout.clone());
+        let keep = move |name: &RecordName| layout_for(name) == conflicting_layout;
+        let ignore_progress = |_bytes: u64| {};
         let mut rows = store
-            .fold(
-                point,
-                &std::env::temp_dir(),
-                move |name| layout_for(name) == conflicting_layout,
-                drop,
-            )
+            .fold(point, &std::env::temp_dir(), keep, ignore_progress)
             .await?;
         if rows.next().transpose()?.is_some() {
             return Err(layout.conflict());

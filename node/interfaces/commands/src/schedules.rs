@@ -313,7 +313,7 @@ async fn fire_or_delete(
         ScheduleVerb::Delete => "Deleted",
     };
 
-    let name = name.filter(|_| !all);
+    let name = if all { None } else { name };
 
     let mut done = 0;
     let mut failed = 0;

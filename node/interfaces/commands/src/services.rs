@@ -1,4 +1,5 @@
 //! `services`, `instances` and `schemas`: lists of the service registry, for all tenants.
+//! `reset-root-password`, for the registry's root account, is here too.
 
 use std::io::{IsTerminal, Write};
 
@@ -57,8 +58,9 @@ pub async fn services(
         )
     };
 
+    let service_name = None;
     let request = args.services_request(None);
-    list(context, args, None, request, titles, cells, out).await
+    list(context, args, service_name, request, titles, cells, out).await
 }
 
 pub async fn instances(
@@ -169,7 +171,9 @@ async fn list<R: PagedRequest<Row: Serialize>, const N: usize>(
     }
 
     // Distinguish an unknown service from one that has no rows.
-    if let Some(service) = service.filter(|_| found.is_empty() && range.after.is_none())
+    if found.is_empty()
+        && range.after.is_none()
+        && let Some(service) = service
         && fetch_pages(context, service_request, &range)
             .await?
             .rows

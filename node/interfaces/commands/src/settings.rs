@@ -1,4 +1,5 @@
-//! `config`: reads and changes the items of Dapr's configuration stores, and those of kie.
+//! `config`: reads and changes the items of Dapr's configuration stores, and those of kie,
+//! ServiceComb's configuration service, which the service registry provides.
 
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Read, Write};
@@ -95,26 +96,21 @@ impl SettingPlace {
             ..
         } = self;
 
-        match kie {
-            true => {
-                context
-                    .request(GetKieHistory {
-                        domain,
-                        project,
-                        key,
-                        labels,
-                    })
-                    .await
-            }
-            false => {
-                context
-                    .request(GetSettingHistory {
-                        namespace,
-                        store,
-                        key,
-                    })
-                    .await
-            }
+        if kie {
+            let request = GetKieHistory {
+                domain,
+                project,
+                key,
+                labels,
+            };
+            context.request(request).await
+        } else {
+            let request = GetSettingHistory {
+                namespace,
+                store,
+                key,
+            };
+            context.request(request).await
         }
     }
 
@@ -134,24 +130,21 @@ impl SettingPlace {
             ..
         } = self;
 
-        match kie {
-            true => {
-                let request = SetKieValue {
-                    domain,
-                    project,
-                    key,
-                    labels,
-                };
-                context.send(request, value).await
-            }
-            false => {
-                let request = SetSetting {
-                    namespace,
-                    store,
-                    key,
-                };
-                context.send(request, value).await
-            }
+        if kie {
+            let request = SetKieValue {
+                domain,
+                project,
+                key,
+                labels,
+            };
+            context.send(request, value).await
+        } else {
+            let request = SetSetting {
+                namespace,
+                store,
+                key,
+            };
+            context.send(request, value).await
         }
     }
 
@@ -166,26 +159,21 @@ impl SettingPlace {
             ..
         } = self;
 
-        match kie {
-            true => {
-                context
-                    .request(DeleteKieValue {
-                        domain,
-                        project,
-                        key,
-                        labels,
-                    })
-                    .await
-            }
-            false => {
-                context
-                    .request(DeleteSetting {
-                        namespace,
-                        store,
-                        key,
-                    })
-                    .await
-            }
+        if kie {
+            let request = DeleteKieValue {
+                domain,
+                project,
+                key,
+                labels,
+            };
+            context.request(request).await
+        } else {
+            let request = DeleteSetting {
+                namespace,
+                store,
+                key,
+            };
+            context.request(request).await
         }
     }
 
@@ -210,6 +198,7 @@ impl SettingPlace {
         }
 
         let default_scope = key.is_some().then_some("default");
+        let default_labels = key.is_some().then_some("");
         let domain = self.domain.as_deref().or(default_scope).map(str::to_owned);
         let project = self.project.as_deref().or(default_scope).map(str::to_owned);
         let request = ListKieValues {
@@ -222,7 +211,7 @@ impl SettingPlace {
             .await?
             .rows;
 
-        if let Some(labels) = self.labels.as_deref().or(default_scope.map(|_| "")) {
+        if let Some(labels) = self.labels.as_deref().or(default_labels) {
             items.retain(|item| label_set(&item.labels) == label_set(labels));
         }
         Ok(items)

@@ -1,8 +1,9 @@
 //! Prevents imports and restores from mixing the two layouts of a state store (`partitionBy`). The
 //! nodes would refuse such a store with either setting.
 //!
-//! The *common bucket* of a store, the one without a partition key, shows its layout: it has the
-//! values, or only a mark.
+//! A store keeps its values in *buckets*. The *common bucket*, the one without a partition key,
+//! shows the layout. With `partitionBy: prefix` it has the values. With `partitionBy: key` each
+//! value has a bucket of its own, and the common one has only a marker row.
 
 use anyhow::anyhow;
 use callboard_admin::client::AdminClient;
@@ -51,7 +52,7 @@ impl SourceLayout {
             after: None,
         };
 
-        // The common bucket comes first.
+        // The common bucket sorts first, so one row is enough.
         let first = context
             .request(request)
             .await?

@@ -46,8 +46,10 @@ pub fn print_with_max_width(
         writeln!(out, "{}", padded.join("  ").trim_end())
     };
     write_line(&mut titles.iter().copied())?;
-    rows.iter()
-        .try_for_each(|row| write_line(&mut row.iter().map(String::as_str)))
+    for row in &rows {
+        write_line(&mut row.iter().map(String::as_str))?;
+    }
+    Ok(())
 }
 
 /// Prints a table like [`print()`], or `None.` if there are no rows.

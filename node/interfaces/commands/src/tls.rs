@@ -32,7 +32,8 @@ pub fn parse_authority(text: &str) -> Option<String> {
     } else {
         format!("{text}:{HTTPS_PORT}")
     };
-    server_name(&authority).map(|_| authority)
+    let is_valid = server_name(&authority).is_some();
+    is_valid.then_some(authority)
 }
 
 fn server_name(authority: &str) -> Option<ServerName<'static>> {

@@ -28,6 +28,12 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of rows in each table.
 const MAX_ROWS: usize = 50;
 
+// Escape sequences of ECMA-48.
+const ERASE_SCREEN: &str = "\x1b[2J";
+const CURSOR_HOME: &str = "\x1b[H";
+const ERASE_REST_OF_LINE: &str = "\x1b[K";
+const ERASE_REST_OF_SCREEN: &str = "\x1b[J";
+
 #[derive(Debug, Args)]
 pub struct TopArgs {
     /// Only this namespace; without it all
@@ -73,9 +79,9 @@ pub async fn run(
         return Ok(0);
     }
 
-    write!(out, "\x1b[2J")?;
+    write!(out, "{ERASE_SCREEN}")?;
     let mut frame: anyhow::Result<TopFrame> = Ok(first);
-    // The user may resize the window.
+    // The terminal is detected for each frame, because the user may resize the window.
     while let Some(screen) = TerminalScreen::detect(context.env) {
         let text = match &frame {
             Ok(frame) => frame.render_to_fit(screen.rows)?,
@@ -93,12 +99,13 @@ pub async fn run(
 /// Adds the escape sequences that draw `text` over the previous frame. The last row and the last
 /// column stay empty, so the terminal does not scroll.
 fn paint(text: &str, screen: TerminalScreen) -> String {
-    let mut painted = "\x1b[H".to_owned();
+    let mut painted = CURSOR_HOME.to_owned();
     for line in text.lines().take(screen.rows.saturating_sub(1)) {
         painted.extend(line.chars().take(screen.columns.saturating_sub(1)));
-        painted.push_str("\x1b[K\n");
+        painted.push_str(ERASE_REST_OF_LINE);
+        painted.push('\n');
     }
-    painted + "\x1b[J"
+    painted + ERASE_REST_OF_SCREEN
 }
 
 /// The responses that one frame shows.

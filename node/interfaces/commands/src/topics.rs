@@ -1,5 +1,6 @@
 //! `topics`: lists topics, groups and events; delivers failed events again, moves groups, and
-//! deletes events.
+//! deletes events. An event that a consumer group has given up on is *parked* for an operator, or
+//! goes to a dead letter topic.
 //!
 //! The node treats a missing event as "all". The user must therefore pass `--all` explicitly, and
 //! an empty value is refused, since it usually comes from an unset variable in a script.
@@ -171,7 +172,7 @@ struct OneOrAllEvents {
 impl OneOrAllEvents {
     /// Returns the selected event, or `None` for all events.
     fn into_event(self) -> Option<String> {
-        self.event.filter(|_| !self.all)
+        if self.all { None } else { self.event }
     }
 }
 
@@ -261,7 +262,7 @@ async fn list_topics(
     Ok(())
 }
 
-/// Fetches one page of a topic's events, or of the parked events of the group `parked_group`.
+/// Fetches one page of a topic's events, or of the parked events of `parked_group`.
 async fn fetch_events(
     context: &ClientContext<'_>,
     choice: TopicChoice,

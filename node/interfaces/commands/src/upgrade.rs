@@ -1,4 +1,7 @@
 //! `upgrade`: shows the version of each node and the next step of an upgrade, or finishes it.
+//!
+//! Upgraded nodes keep using the cluster's old protocol until `--finish`, so until then they can go
+//! back.
 
 use std::io::Write;
 

@@ -53,7 +53,8 @@ pub async fn run(
          --address"
     );
 
-    // Any node reaches the instances of an app that does not run here.
+    // The app's own node is asked if it runs on this machine. Otherwise any node will do, since
+    // each can reach all instances.
     let local_app = app_id.clone().filter(|app| {
         context
             .running_nodes()
@@ -130,6 +131,7 @@ impl WorkflowScope<'_> {
         };
 
         let mut lines = fetch_pages(&self.context, request, &range).await?.rows;
+        // The node lists the newest instance first, and the command prints it last.
         lines.reverse();
         print::instances(out, &lines, output)?;
         if is_capped && lines.len() == DEFAULT_TABLE_ROWS {
@@ -300,10 +302,12 @@ impl WorkflowScope<'_> {
         let mut failed = 0;
         loop {
             let page = self.context.request(request.clone()).await?;
-            page.purged
-                .iter()
-                .try_for_each(|id| print::purged(out, id))?;
-            page.failed.iter().for_each(|failure| warn(failure));
+            for id in &page.purged {
+                print::purged(out, id)?;
+            }
+            for failure in &page.failed {
+                warn(failure);
+            }
             purged += page.purged.len();
             failed += page.failed.len();
 
@@ -350,6 +354,6 @@ impl WorkflowScope<'_> {
 }
 
 fn warn(text: &str) {
-    // Scripts read stdout. The line may be lost if stderr is closed.
+    // Warnings go to stderr, because scripts read stdout. The line may be lost if stderr is closed.
     let _ = writeln!(std::io::stderr(), "{}", printable(text));
 }

@@ -33,8 +33,8 @@ const MAX_PAGES: usize = 200;
 /// The maximum number of failures that an action lists.
 const MAX_LISTED_FAILURES: usize = 5;
 
-/// The rendered result of an action. The script extracts it from the response and shows it on the
-/// current page.
+/// The rendered result of an action. The console's JavaScript extracts it from the response and
+/// shows it on the current page.
 #[derive(Template)]
 #[template(path = "outcome.html")]
 struct ActionOutcome {
@@ -74,6 +74,7 @@ pub async fn run(visit: &PageVisit, mut form: FormValues) -> (StatusCode, Consol
         Ok(Some(outcome)) => (StatusCode::OK, outcome),
         Ok(None) => return (StatusCode::NOT_FOUND, pages::not_found()),
         Err(refusal) => {
+            // A trace changes nothing, so its failure is not a matter of the right to make changes.
             let status = if visit.may_change() || action == TraceProxy::NAME {
                 StatusCode::OK
             } else {
@@ -103,7 +104,7 @@ async fn perform(
     action: &str,
     mut form: FormValues,
 ) -> ApiResult<Option<ActionOutcome>> {
-    // Without the script, a browser sends each line break as CR LF.
+    // Without JavaScript, a browser sends each line break as CR LF.
     let body = form
         .0
         .remove("body")

@@ -1,4 +1,5 @@
-//! Charts, the ring and the map of calls, as SVG. Colours come from the style sheet, by class.
+//! Draws the console's graphics as SVG: line charts, the bars of a trace, the ring of partitions,
+//! and the map of calls between apps (`call_map`). Colours come from the style sheet, by class.
 
 mod call_map;
 
@@ -9,6 +10,9 @@ use callboard_util::human;
 
 pub use self::call_map::{MapArrow, call_map};
 use crate::view::{Markup, markup};
+
+const NO_TOOLTIP: &str = "";
+const NO_LINK: &str = "";
 
 #[derive(Template, Default)]
 #[template(path = "drawing.html")]
@@ -104,10 +108,11 @@ pub fn chart(label: &str, points: &[(f64, String)]) -> Markup {
         .join("L");
 
     if !line.is_empty() {
-        drawing.shape("area", format!("M{line}V{HEIGHT}H0z"), "");
-        drawing.shape("line", format!("M{line}"), "");
+        drawing.shape("area", format!("M{line}V{HEIGHT}H0z"), NO_TOOLTIP);
+        drawing.shape("line", format!("M{line}"), NO_TOOLTIP);
     }
 
+    // Each point gets a strip of full height, which shows its tooltip under the pointer.
     for (index, (_, tooltip)) in points.iter().enumerate() {
         drawing.shape(
             "probe",
@@ -173,12 +178,13 @@ pub fn ring(sectors: &[RingSector], caption: &str) -> Markup {
         let to = (index + 1) as f64 * sector_angle - gap;
         let large_arc = u8::from(to - from > TAU / 2.0);
         for (band, class) in sector.bands.iter().take(MAX_BANDS).enumerate() {
-            let outer = if band == 0 {
-                156.0
+            let is_owner_band = band == 0;
+            let (outer, thickness) = if is_owner_band {
+                (156.0, 31.0)
             } else {
-                133.0 - 12.0 * band as f64
+                (133.0 - 12.0 * band as f64, 8.0)
             };
-            let inner = outer - if band == 0 { 31.0 } else { 8.0 };
+            let inner = outer - thickness;
             let path = format!(
                 "M{}A{outer} {outer} 0 {large_arc} 1 {}L{}A{inner} {inner} 0 {large_arc} 0 {}z",
                 vertex(outer, from),
@@ -195,7 +201,7 @@ pub fn ring(sectors: &[RingSector], caption: &str) -> Markup {
                 "tick",
                 point(169.0, from.midpoint(to)),
                 sector.name.clone(),
-                "",
+                NO_LINK,
             );
         }
     }
@@ -204,9 +210,9 @@ pub fn ring(sectors: &[RingSector], caption: &str) -> Markup {
         "total",
         (CENTRE, CENTRE - 8.0),
         sectors.len().to_string(),
-        "",
+        NO_LINK,
     );
-    drawing.text("tick", (CENTRE, CENTRE + 18.0), caption.to_owned(), "");
+    drawing.text("tick", (CENTRE, CENTRE + 18.0), caption.to_owned(), NO_LINK);
     markup(&drawing)
 }
 

@@ -35,7 +35,7 @@ impl OriginGuard {
     /// Strips the proxy headers from a request, and returns the reason to refuse it, if any. This
     /// applies to every route.
     pub fn refusal(&self, client: IpAddr, head: &mut Parts) -> Option<SiteRefusal> {
-        // With DNS rebinding, a page can add these headers itself.
+        // The proxy headers cannot be trusted: with DNS rebinding, a page can add them itself.
         let is_proxy_header =
             |name: &&HeaderName| **name == FORWARDED || name.as_str().starts_with("x-forwarded-");
         let proxy_headers: Vec<HeaderName> = head

@@ -14,9 +14,9 @@
 //! ```
 //!
 //! **There are no cookies,** because a browser sends them to all ports of a host, and so to the
-//! user's apps. The script keeps a session in the storage of the console's origin, and sends it as
-//! `Authorization`. So if the cluster requires tokens, a browser first gets the login page, and the
-//! script then fetches the same address with its session.
+//! user's apps. The console's JavaScript (*the script*) keeps a session in the storage of the
+//! console's origin, and sends it as `Authorization`. So if the cluster requires tokens, a browser
+//! first gets the login page, and the script then fetches the same address with its session.
 //!
 //! The script fetches a live page again every two seconds, and changes only the elements that
 //! differ.

@@ -1,5 +1,6 @@
 //! The pages of the console. Each queries the cluster API and lays out the responses. If a request
-//! fails, its panel shows the reason and the other panels still render.
+//! fails, its panel shows the reason and the other panels still render. `parts` and `traffic` have
+//! what several pages share.
 //!
 //! | path | `data-page` | panels |
 //! |---|---|---|

@@ -1,5 +1,8 @@
 //! The console's HTTP server: security headers, static files, login, and the frame around each
 //! page.
+//!
+//! The console has no rights of its own: it passes the user's credentials to the cluster API. Each
+//! form carries the *page token*, which protects against cross-site requests (see `guard`).
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -203,8 +206,9 @@ async fn handle_get(mut visit: PageVisit, headers: &HeaderMap) -> Response<Body>
             if refusal.status == StatusCode::UNAUTHORIZED
                 || refusal.status == StatusCode::FORBIDDEN =>
         {
-            // This is not an error for a browser: it gets the login page before every page, and the
-            // script continues from there.
+            // This is not an error for a browser. The console uses no cookies, so a browser gets
+            // the login page before every page. Its JavaScript then fetches the page again with the
+            // stored session.
             let accepted = headers
                 .get(ACCEPT)
                 .and_then(|value| value.to_str().ok())

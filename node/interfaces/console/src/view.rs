@@ -1,5 +1,5 @@
-//! The components that pages are built from. Only templates produce [`Markup`], so all text in it
-//! is escaped.
+//! The components that the console's pages are built from. Only templates produce [`Markup`], so
+//! all text in it is escaped.
 
 use std::fmt;
 
@@ -97,6 +97,7 @@ impl fmt::Display for Tone {
 /// The content of a page, without the surrounding frame.
 #[derive(Default)]
 pub struct ConsolePage {
+    /// The value of `data-page`, by which tests recognize the page.
     pub name: &'static str,
     /// The path of its link in the navigation.
     pub section: &'static str,
@@ -360,6 +361,7 @@ impl DataTable {
     }
 
     /// Appends a row. The browser script uses `key` to find the row again after the order changes.
+    /// Cells beyond the last column are dropped.
     pub fn row(&mut self, key: impl ToString, tone: Tone, cells: impl IntoIterator<Item = Markup>) {
         let cells = self
             .columns
@@ -422,7 +424,8 @@ struct FormField {
 }
 
 impl ActionForm {
-    /// Creates a form that posts its fields and the page token to `target`.
+    /// Creates a form that posts its fields and the page token, which protects against CSRF, to
+    /// `target`.
     pub fn post(name: &'static str, target: String, page_token: &str, button: &str) -> Self {
         let hidden = vec![("page-token", page_token.to_owned())];
         Self {

@@ -124,6 +124,7 @@ pub struct PageVisit {
     pub timeout: Duration,
     pub path: String,
     pub query: FormValues,
+    /// The CSRF token that each form carries.
     pub page_token: String,
     /// The node, and the user's role. It is empty until the cluster API has accepted the user.
     pub entry: ConsoleEntry,
@@ -183,8 +184,8 @@ impl PageVisit {
         form.only_if(self.may_change() || R::ROUTE.right() != AdminRight::Change)
     }
 
-    /// Renders the pagination links of a list. `cursor_parameter` names the query parameter that says where
-    /// the list starts.
+    /// Renders the pagination links of a list. `cursor_parameter` names the query parameter that
+    /// says where the list starts.
     pub fn pager(&self, cursor_parameter: &str, next: Option<&str>) -> Markup {
         let page_url = |after: &str| {
             let mut parameters = self.query.pairs();

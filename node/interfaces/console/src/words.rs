@@ -53,15 +53,20 @@ pub fn pretty_json(text: &str) -> String {
         .find(|character| !character.is_ascii_whitespace())
     {
         let closes = matches!(character, '}' | ']');
-        depth = depth.saturating_sub(usize::from(closes));
-        // An empty object or array stays on its line.
+        if closes {
+            depth = depth.saturating_sub(1);
+        }
+        // A line breaks after an opening bracket and before a closing one, but not between the two:
+        // an empty object or array stays on its line.
         if closes != follows_opening {
             out.push_str(&line_break(depth));
         }
 
         out.push(character);
         follows_opening = matches!(character, '{' | '[');
-        depth += usize::from(follows_opening);
+        if follows_opening {
+            depth += 1;
+        }
         match character {
             ',' => out.push_str(&line_break(depth)),
             ':' => out.push(' '),

@@ -1,4 +1,5 @@
-//! The state of the app as the node observes it. Pure code: `supervise` makes the observations.
+//! The state of the app as the node observes it. This module only draws conclusions; `supervise`
+//! makes the observations.
 //!
 //! First the app's port opens. With health checks, a first probe must then succeed. Then
 //! `/dapr/config` is read: once for each process of the app, and again if a type is called that the
@@ -151,7 +152,8 @@ impl AppState {
         }
 
         if self.view.is_ending {
-            // Another process listens.
+            // The port was closed and is open again, so a new process listens and the old one has
+            // ended.
             self.on_gone();
         }
 
@@ -198,7 +200,9 @@ impl AppState {
         }
 
         self.view.healthy = true;
-        self.view.config_read |= !self.plan.read_config;
+        if !self.plan.read_config {
+            self.view.config_read = true;
+        }
         self.view.hosted = self.types.clone();
         true
     }
@@ -242,6 +246,7 @@ impl AppState {
         }
 
         self.set_types(Some(types));
+        // The view has only changed if it shows the types, which it does while the app is healthy.
         self.view.healthy
     }
 

@@ -19,7 +19,7 @@ pub const PERMANENT: HeaderName = HeaderName::from_static("callboard-permanent")
 pub const API_CALL: HeaderName = HeaderName::from_static("dapr-api-call");
 
 /// Whether the node itself fires a reminder or a timer by this request. A caller of the API may use
-/// the same path, and the ingress refuses it.
+/// the same path, but its request has `API_CALL`. The ingress refuses such paths.
 pub(super) fn is_firing<B>(request: &HttpRequest<B>) -> bool {
     if request.headers().contains_key(API_CALL) {
         return false;
@@ -47,7 +47,7 @@ pub struct AppCall {
 
 impl AppCall {
     /// Converts the call into an HTTP request. Its method is always `PUT`, even if the caller used
-    /// another one.
+    /// a different one.
     pub fn into_request(self) -> HttpRequest<Bytes> {
         let mut request = HttpRequest::new(self.body);
         *request.method_mut() = http::Method::PUT;

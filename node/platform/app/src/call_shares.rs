@@ -1,5 +1,5 @@
-//! Limits the calls of the API for each callee. If one actor type, app or server hangs, calls of
-//! others still get permits.
+//! Limits the calls of the API that are in flight, and lets each callee use only a share of that
+//! limit. If one actor type, app or server hangs, calls of others still get permits.
 
 use callboard_base::descriptors;
 use callboard_base::shares::{RequestPermit, RequestShares};
@@ -16,8 +16,8 @@ pub struct CallShares(RequestShares);
 impl CallShares {
     /// Creates the shares, with at most `requests` calls in flight.
     pub fn new(requests: usize) -> Self {
-        // The app needs as many connections again, for the state of the turns that these calls
-        // begin.
+        // Calls get only half of the API's connections. The app needs the other half to read and
+        // write state in the turns that these calls begin.
         Self(RequestShares::new(requests, descriptors::budget().api / 2))
     }
 

@@ -1,4 +1,6 @@
-//! Recognizes the paths of an app that only its own node may call, in any spelling. Pure code.
+//! Recognizes the paths of an app that only its own node may call, so that other callers cannot
+//! forge a callback. Web frameworks decode and normalize paths differently, so every *reading* of a
+//! path is checked: each way in which an app might interpret it.
 //!
 //! These paths are the same for all apps. The routes that an app chooses for its events are in
 //! [`callback_routes`](crate::callback_routes).
@@ -7,7 +9,7 @@ use callboard_policy::path_readings::{self, fold_case};
 use callboard_policy::verb_readings::other_verbs;
 use http::{HeaderMap, Method, Uri};
 
-/// Whether a node uses this path for a job, a tick or an event of an app that speaks gRPC. The
+/// Whether a node uses this path for a job, a cron tick or an event of an app that speaks gRPC. The
 /// other callbacks are harmless: `OnInvoke` is an invocation.
 pub fn is_grpc_callback(path: &str) -> bool {
     let node_methods = [
@@ -38,7 +40,8 @@ pub fn is_reserved(path: &str, hosts: impl Fn(&str) -> bool) -> bool {
 
 /// Whether an app could read the request as the run of a job, or as the change of a configuration
 /// item. A handler may take any verb, and a job needs no data. So each request for `/job/NAME`
-/// counts, and others with a body. `length` is the length of the body, if known.
+/// counts. Other paths below `/job` and `/configuration` count if the request has a body or may be
+/// read as a POST. `length` is the length of the body, if known.
 pub fn is_notification(verb: &Method, uri: &Uri, headers: &HeaderMap, length: Option<u64>) -> bool {
     let query = uri.query().unwrap_or_default();
     let is_post =

@@ -52,7 +52,8 @@ pub struct CallbackRoutes {
     declared: Mutex<(Weak<Resources>, Arc<RouteSet>)>,
     /// The routes in the last list of the app.
     listed: watch::Sender<Arc<RouteSet>>,
-    /// The process of the app that is served with `listed`.
+    /// The process of the app that external requests may reach, because its list is no longer
+    /// awaited.
     settled_process: watch::Sender<Option<u64>>,
     /// The app process whose list is awaited, and the deadline of that wait.
     list_deadline: Mutex<Option<(u64, Instant)>>,
@@ -74,8 +75,10 @@ impl CallbackRoutes {
     /// Replaces the routes of the app's list. A route may lack its first `/`, and may have a query.
     pub fn set_listed<'a>(&self, routes: impl IntoIterator<Item = &'a str>) {
         let routes = Arc::new(route_set(routes));
-        self.listed
-            .send_if_modified(|current| std::mem::replace(current, routes.clone()) != routes);
+        self.listed.send_if_modified(|current| {
+            let previous = std::mem::replace(current, routes.clone());
+            previous != routes
+        });
     }
 
     /// Subscribes to the routes in the app's latest list.
@@ -99,9 +102,9 @@ impl CallbackRoutes {
         let deadline = {
             let mut list_deadline = self.list_deadline.lock();
             list_deadline.take_if(|(process, _)| *process != app_process);
-            list_deadline
-                .get_or_insert_with(|| (app_process, clock::runtime() + LIST_TIMEOUT))
-                .1
+            let (_, deadline) = *list_deadline
+                .get_or_insert_with(|| (app_process, clock::runtime() + LIST_TIMEOUT));
+            deadline
         };
 
         let mut settled = self.settled_process.subscribe();
@@ -138,7 +141,7 @@ impl CallbackRoutes {
             return;
         };
         let mut ages = self.age.subscribe();
-        // Boxed, because it is rare.
+        // Boxed, so that this rare wait does not enlarge the future of every request.
         let _ = Box::pin(tokio::time::timeout_at(
             deadline,
             ages.wait_for(|age| matches!(age, RouteListAge::Fresh(_))),
@@ -146,7 +149,8 @@ impl CallbackRoutes {
         .await;
     }
 
-    /// Whether the app may read the path as one of the routes. A path with `..` may lead anywhere.
+    /// Whether the app may read the path as one of the routes. A path with `..` may lead anywhere,
+    /// so it counts if there is any route.
     pub(super) fn contains(&self, path: &str, resources: Option<&Arc<Resources>>) -> bool {
         let listed = self.listed.borrow().clone();
         let declared = resources.map(|resources| self.declared_routes(resources));

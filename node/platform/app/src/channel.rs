@@ -1,5 +1,13 @@
-//! [`AppChannel`] admits requests to the app, and sends them. Its modules add the kinds of
-//! requests.
+//! [`AppChannel`] admits requests to the local app, sends them, and publishes an `AppView`, from
+//! which the node learns which actor types it can host.
+//!
+//! A request needs a healthy app and a *slot*: a permit of `--app-max-concurrency`. Each actor type
+//! or kind of request may use only a *share* of the slots. *Grants* are the actor types that the
+//! cluster allows this app to host.
+//!
+//! `bindings`, `jobs` and `topics` add kinds of requests. `transport`, `grpc`, `events` (streams
+//! that the app opens) and `response` carry them, and `request_metrics` counts them. `supervise`
+//! and `liveness` watch the app.
 
 pub mod bindings;
 pub mod events;
@@ -444,7 +452,7 @@ impl AppChannel {
         let routes = self.callback_routes();
         routes.refresh().await;
         if !self.knows_routes() {
-            // Boxed, because it is rare.
+            // Boxed, so that this rare wait does not enlarge the future of every request.
             Box::pin(self.wait_for_routes()).await?;
         }
 
@@ -630,8 +638,8 @@ impl AppChannelInner {
     /// Waits until the app has capacity for one more request, and charges it to the share of
     /// `share_name`: an actor type, or a kind of request such as `job`.
     async fn acquire_slot(&self, share_name: &str) -> Result<AppSlot, Error> {
-        // A request that waits for its slot counts, too. A node that stops ends its app when no
-        // request is left.
+        // Count the request before it waits for its slot: a stopping node shuts its app down as
+        // soon as the count is zero.
         let count = self.calls.try_acquire();
 
         let share = match &self.shares {
@@ -770,7 +778,8 @@ impl AppChannelInner {
 
     /// Reports that the app's port has refused a connection.
     fn on_port_refused(&self) {
-        // With calls in flight, the app may be shutting down gracefully and still finish them.
+        // With calls in flight, the app may be shutting down gracefully and still finish them
+        // (`Closed`). Without any, the refusal proves that its process has ended (`Refused`).
         let is_busy = self.turns_in_flight.count() > 0;
         self.observe(if is_busy {
             AppEvent::Closed
@@ -789,7 +798,8 @@ impl AppChannelInner {
     fn observe(&self, event: AppEvent) {
         let mut state = self.state.lock();
         let before = state.view().clone();
-        // The process's parent has already logged the exit, and whether it was intended.
+        // For `Gone`, the process's parent has already logged the exit, and whether it was
+        // intended.
         let is_already_logged = matches!(event, AppEvent::Gone);
         if !state.apply(event) {
             return;
@@ -854,7 +864,9 @@ impl AppChannelInner {
         if let Some(declared) = &view.declared {
             view.hosted = self.grants.lock().hosted(declared);
             // Callers that wait for the app's types must also wait for the grants.
-            view.config_read &= view.hosted.is_some();
+            if view.hosted.is_none() {
+                view.config_read = false;
+            }
         }
         view
     }

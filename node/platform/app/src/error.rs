@@ -16,8 +16,9 @@ pub enum Error {
     /// No byte of the request was written.
     #[error("error invoking app channel: {0}")]
     NotSent(String),
-    /// No byte of the request was written, because its gate or its route was closed; see
-    /// [`crate::AppChannel::call_gated`] and [`crate::AppChannel::forward_with`].
+    /// No byte of the request was written, because the caller's last-moment check refused it, or
+    /// its route is closed to this caller; see [`crate::AppChannel::call_gated`] and
+    /// [`crate::AppChannel::forward_with`].
     #[error("the request is not allowed any more")]
     Forbidden,
     /// The request was sent at least in part, and no complete response came. The app may have run

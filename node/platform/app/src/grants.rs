@@ -1,4 +1,5 @@
-//! Decides which of its declared actor types an app may host. Pure code.
+//! Decides which of its declared actor types an app may host. With `--name-owners`, the cluster
+//! must grant each type to the app first.
 //!
 //! Calls, state, reminders and gossip all follow the hosted types. So a type that is left out here
 //! gives the app no rights.

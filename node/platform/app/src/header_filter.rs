@@ -1,4 +1,4 @@
-//! Filters the headers that pass from a caller to an app and back. Pure code.
+//! Filters the headers that pass from a caller to an app and back.
 //!
 //! Headers that concern one connection (hop-by-hop headers, and those that `Connection` lists) are
 //! dropped in both directions. The declared length of a response is dropped, because the connection

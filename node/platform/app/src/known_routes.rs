@@ -1,5 +1,6 @@
-//! Persists the routes of the app's subscriptions across a restart of the node. They stay closed to
-//! the ingress if the app then fails to list them.
+//! Persists the routes of the app's subscriptions across a restart of the node. The app trusts
+//! events at these routes, so they must stay closed to external callers even if the app then fails
+//! to list them.
 //!
 //! The node keeps running if it cannot read or write the file, because a healthy app lists its
 //! routes again.

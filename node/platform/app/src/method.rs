@@ -1,4 +1,4 @@
-//! Checks the methods of calls. Pure code.
+//! Checks and normalizes the method names of calls, which become paths of the app.
 //!
 //! The method of an actor is a path below the actor's `method/`, which its caller has decoded once.
 //! `#`, `?`, NUL and control characters are refused, because they would change which path of the
@@ -29,7 +29,7 @@ pub struct InvokedMethod {
 pub enum RequestedMethod<'a> {
     /// The rest of a URL's path.
     Path(&'a str),
-    /// The field of a message. It is a path, so its escapes stay as they are.
+    /// The method field of a gRPC message. It is read as a path, so its escapes stay as they are.
     Name(&'a str),
 }
 
@@ -51,9 +51,11 @@ impl InvokedMethod {
                 let name = remove_dot_segments(name);
                 push_keeping_escapes(&mut path, name.as_bytes());
                 let name = name.trim_start_matches('/').as_bytes().to_vec();
+                // Without escapes, decoding the path gives the name again.
+                let has_escapes = name.contains(&b'%');
                 Self {
                     path,
-                    name: Some(name).filter(|name| name.contains(&b'%')),
+                    name: has_escapes.then_some(name),
                 }
             }
         };
@@ -141,10 +143,10 @@ pub fn normalize(method: &str) -> Result<String, MethodError> {
 
 /// Refuses characters that end a path, or are not allowed in one.
 fn check_characters(method: &[u8]) -> Result<(), MethodError> {
-    match method.iter().any(|byte| matches!(byte, b'#' | b'?' | 0)) {
-        true => Err(MethodError::Forbidden(quote(method))),
-        false => check_control(method),
+    if method.iter().any(|byte| matches!(byte, b'#' | b'?' | 0)) {
+        return Err(MethodError::Forbidden(quote(method)));
     }
+    check_control(method)
 }
 
 fn check_control(method: &[u8]) -> Result<(), MethodError> {

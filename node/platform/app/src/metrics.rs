@@ -121,18 +121,17 @@ impl AppCalls {
     /// Counts a job run and its result.
     pub fn record_job(&self, is_success: bool, elapsed: Duration) {
         const OPERATION: &str = "job_trigger_op";
-        let (success, result_index) = if is_success {
-            ("true", 0)
+        let [successes, failures] = &self.job_results;
+        let (success, results) = if is_success {
+            ("true", successes)
         } else {
-            ("false", 1)
+            ("false", failures)
         };
 
         self.jobs
             .with_label_values(&[OPERATION, success])
             .observe(milliseconds(elapsed));
-        self.job_results[result_index]
-            .with_label_values(&[OPERATION])
-            .inc();
+        results.with_label_values(&[OPERATION]).inc();
     }
 
     /// Counts a health check.

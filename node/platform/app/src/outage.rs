@@ -1,5 +1,5 @@
-//! Decides when an app that takes no calls is a problem for the operator. Pure code:
-//! `channel/liveness.rs` feeds it.
+//! Decides when an app that takes no calls is a problem for the operator. `channel/liveness.rs`
+//! supplies the observations.
 //!
 //! In each rollout, a sidecar starts before its app and ends after it. So a closed port is a
 //! problem only if it lasts.
@@ -62,7 +62,7 @@ impl AppOutage {
             return None;
         }
 
-        self.down_at = self.healthy_at.and(Some(now));
+        self.down_at = self.healthy_at.is_some().then_some(now);
         if view.is_starting() && now < self.grace_until {
             return None;
         }

@@ -1,4 +1,4 @@
-//! Builds the paths of requests to an app, and encodes their parts. Pure code.
+//! Builds the paths of requests to an app, and encodes their parts.
 //!
 //! Each id and name is encoded as one segment, so that the app's router finds them where it expects
 //! them. Methods of invocations are sent as they are, as in Dapr: escapes in them stay, and a `%`
@@ -117,8 +117,8 @@ pub fn push_method(path: &mut String, method: &str) {
     }
 }
 
-/// Appends a normalised method unchanged. Escapes in it stay, and a `%` that starts no escape gets
-/// one: it stands for itself.
+/// Appends a normalised method that may already have percent escapes, which stay as they are. Other
+/// special characters are encoded, including a `%` that starts no escape.
 pub fn push_keeping_escapes(path: &mut String, method: &[u8]) {
     for (index, byte) in method.iter().copied().enumerate() {
         if is_plain(byte) || starts_with_escape(&method[index..]) {

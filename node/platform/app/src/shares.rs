@@ -1,5 +1,6 @@
-//! Divides the app's concurrency among actor types and callers. If the handlers
-//! of one type hang, or the ingress is flooded, other requests still reach the app.
+//! Divides the app's concurrency among actor types and callers. If the handlers of one type hang,
+//! or the ingress is flooded, other requests still reach the app. Each such *user* of the app gets
+//! a share of the limit.
 
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ impl AppShares {
             .min()
             .filter(|limit| *limit >= MIN_DIVIDED_LIMIT)?;
 
-        // With `--app-max-concurrency`, the user wants requests to wait.
+        // With `--app-max-concurrency`, the operator wants requests to wait.
         let max_wait = if app.max_concurrency.is_some() {
             Duration::MAX
         } else {
@@ -66,8 +67,8 @@ impl AppShares {
     }
 }
 
-/// Returns the user whose share the node's own request takes: its actor type, or its kind, such as
-/// `job`.
+/// Returns the name of the share that the node's own request takes: its actor type, or its kind,
+/// such as `job`.
 pub fn callback_share_name(uri: &Uri) -> &str {
     let path = uri.path();
     path.strip_prefix("/actors/")
@@ -77,8 +78,8 @@ pub fn callback_share_name(uri: &Uri) -> &str {
         .unwrap_or_default()
 }
 
-/// Returns the user whose share an invocation takes: the calling app, or the ingress. Only nodes
-/// write this header.
+/// Returns the name of the share that an invocation takes: the calling app, or the ingress. The
+/// header can be trusted, because only nodes write it.
 pub fn invocation_share_name(headers: &HeaderMap) -> &str {
     headers
         .get("dapr-caller-app-id")

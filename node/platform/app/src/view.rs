@@ -1,4 +1,5 @@
-//! The node's current view of its app.
+//! The node's current view of its app: whether it runs, and which actor types it hosts. The app
+//! channel publishes it, and the other parts of the node watch it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ pub struct AppView {
     /// Health checks pass, or none are configured and the port is open.
     pub healthy: bool,
     /// The app has responded to the request for `/dapr/config`, with types or without. In a
-    /// published view, the grants for those types have also arrived.
+    /// published view, the cluster has also decided which of those types the app may host.
     pub config_read: bool,
     /// The number of the app's process. It rises each time a process has certainly ended: its
     /// parent reports the exit, or its port refuses a connection.
@@ -33,7 +34,7 @@ pub struct AppView {
 impl AppView {
     /// Whether the app has not yet accepted a connection or not yet passed its first health check.
     pub fn is_starting(&self) -> bool {
-        !self.port_open || !self.healthy && !self.config_read
+        !self.port_open || (!self.healthy && !self.config_read)
     }
 
     /// Whether neither the app's process nor one of its streams has ended between the two views.

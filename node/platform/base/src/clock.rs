@@ -34,7 +34,7 @@ pub fn wall() -> Timestamp {
 }
 
 /// Reads a clock that never goes back. It also counts the time in which the machine was suspended,
-/// since the leases that this node holds end then, too.
+/// since the leases that this node holds run out then, too.
 pub fn monotonic() -> Instant {
     static START: OnceLock<Duration> = OnceLock::new();
     let now = since_boot();
@@ -55,7 +55,8 @@ pub fn steady() -> Timestamp {
 pub fn monotonic_and_wall() -> (Instant, Timestamp) {
     let mut readings = (monotonic(), wall());
     for _ in 0..MAX_REPEATS {
-        if monotonic().saturating_since(readings.0) < MAX_READING_GAP {
+        let (read_at, _) = readings;
+        if monotonic().saturating_since(read_at) < MAX_READING_GAP {
             break;
         }
         readings = (monotonic(), wall());

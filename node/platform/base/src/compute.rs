@@ -1,4 +1,5 @@
-//! The compute pool: threads beside the workers, for work whose amount a client or an app chooses.
+//! The compute pool: threads beside Tokio's worker threads, for work whose amount a client or an
+//! app chooses.
 //!
 //! The workers carry Raft and all requests, so they must never compute for long. The threads of the
 //! pool have a lower priority. One user, which is a proxy or an app, gets as many of them as the
@@ -6,8 +7,9 @@
 //! arrival. So the backlog of one user delays no other. If several users hold all of them, each
 //! user can still get one of the spare threads.
 //!
-//! Work has a [`WorkBudget`]. Its memory counts as body memory, and its budget ends when its caller
-//! is cancelled. It keeps its thread and its memory until it has really ended.
+//! Work has a [`WorkBudget`]. Its memory counts against the node's limit for buffered bodies
+//! (`held`), and its budget ends when its caller is cancelled. It keeps its thread and its memory
+//! until it has really ended.
 
 pub mod child;
 pub mod evaluator;
@@ -145,6 +147,7 @@ impl ComputePool {
             }
 
             let (Ok(permit), Ok(threads)) = (self.admit(user).await, &*THREADS) else {
+                // The next poll of the work then gets `Busy` from its `offload`.
                 *job.location.lock() = JobLocation::Refused;
                 continue;
             };
@@ -203,7 +206,8 @@ impl ComputePool {
             return share.clone();
         }
 
-        // Work that runs or waits holds the semaphore of its user.
+        // Forget idle users. Work that runs or waits holds a reference to the semaphore of its
+        // user.
         users.retain(|_, share| Arc::strong_count(&share.threads) > 1);
         let share = ComputeShare {
             threads: Arc::new(Semaphore::new(self.share)),
@@ -293,7 +297,7 @@ impl WorkHost for ComputeJob {
     }
 
     fn poll_offload(&self) -> Poll<Result<(), OverBudget>> {
-        // The simulation has one thread.
+        // The simulation has only one thread, so the work continues where it is.
         if simulated::machine().is_some() {
             return Poll::Ready(Ok(()));
         }

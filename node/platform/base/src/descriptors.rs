@@ -23,7 +23,8 @@ const MAX_SOFT_LIMIT: u64 = 1 << 20;
 const LOW_LIMIT_THRESHOLD: usize = 4_096;
 /// The maximum number of connections of a port, or to all servers together. They need memory, too.
 pub const MAX_CONNECTIONS: usize = 20_000;
-/// A store with so large a share keeps all its files open. They hold more than 100 GiB.
+/// With a share of this many descriptors, the store gets no limit and keeps all its files open. So
+/// many files hold more than 100 GiB.
 const UNLIMITED_STORE_FILES: usize = 2_048;
 
 static BUDGET: OnceLock<DescriptorBudget> = OnceLock::new();
@@ -32,7 +33,8 @@ static INHERITED_LIMIT: OnceLock<u64> = OnceLock::new();
 /// The connections to instances of services, HTTP endpoints and URLs.
 pub static TO_SERVICES: LazyLock<Arc<FairShares>> =
     LazyLock::new(|| FairShares::new(budget().to_services));
-/// The connections to the targets and callouts of proxies.
+/// The connections to the backends of the ingress's API proxies, and to the services that their
+/// policies call.
 pub static TO_TARGETS: LazyLock<Arc<FairShares>> =
     LazyLock::new(|| FairShares::new(budget().to_targets));
 
@@ -85,20 +87,22 @@ pub struct DescriptorBudget {
 impl DescriptorBudget {
     /// Divides `limit` descriptors among the parts.
     pub fn new(limit: usize, parts: OptionalParts) -> Self {
-        // The sums of the weights below.
+        // The sums of the weights below: `app_endpoint` and `to_app`; `ingress` and `to_targets`;
+        // `registry`.
         let optional = [
             (parts.app, 1 + 6),
             (parts.ingress, 8 + 6),
             (parts.registry, 8),
         ];
-        let optional: usize = optional
+        let optional_weight: usize = optional
             .into_iter()
             .map(|(is_present, weight)| if is_present { weight } else { 0 })
             .sum();
+        // `api`, `grpc`, the two ports of `monitoring`, `peers`, `to_services` and `websockets`.
+        let fixed_weight = 14 + 2 + 2 + 3 + 2 + 2;
 
-        // Eleven sixteenths are divided. The constants are the weights of the parts that every node
-        // has.
-        let unit = (limit / 16 * 11 / (14 + 2 + 2 + 3 + 2 + 2 + optional)).max(2);
+        // Eleven sixteenths of the limit are divided by weight.
+        let unit = (limit / 16 * 11 / (fixed_weight + optional_weight)).max(2);
         let share = |weight: usize| unit.saturating_mul(weight).min(MAX_CONNECTIONS);
 
         Self {

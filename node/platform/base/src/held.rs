@@ -81,7 +81,7 @@ impl HeldMemory {
         Arc::default()
     }
 
-    /// Creates an empty reservation for an external body, or for a parsed tree, which a few packed
+    /// Creates an empty reservation for an external body, or for a parsed tree, which a few input
     /// bytes can make large.
     ///
     /// Such reservations leave a sixteenth of the limit to the calls of apps, and large ones leave
@@ -115,7 +115,7 @@ impl HeldMemory {
         Some(memory)
     }
 
-    /// Reserves memory for a tree that is built from a body outside of the compute pool.
+    /// Reserves memory for a tree that is parsed from a body outside of the compute pool.
     ///
     /// # Errors
     ///
@@ -225,7 +225,7 @@ pub struct HeldResponse {
 
 impl HeldResponse {
     /// Wraps `bytes` so that they count until they are dropped. `memory` is the result of
-    /// [`announced`](Self::reserve_declared).
+    /// [`reserve_declared`](Self::reserve_declared).
     pub fn hold(bytes: Bytes, memory: Option<HeldMemory>) -> Bytes {
         if bytes.len() < SMALL_RESPONSE {
             return bytes;

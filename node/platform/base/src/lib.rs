@@ -5,13 +5,13 @@
 //! |---|---|
 //! | [`clock`] | the time. No other code of the node reads a clock |
 //! | [`tasks`] | named tasks, which the node stops and joins. No other code of the node spawns one |
-//! | [`compute`] | threads beside the workers, for work whose amount a client or an app chooses |
+//! | [`compute`] | threads beside Tokio's workers, for work whose amount a client or an app chooses |
 //! | [`blocking`] | threads for work that blocks, such as file I/O |
 //! | [`sockets`] | TCP and UDP |
 //! | [`simulated`] | where the simulation replaces the clock and the sockets |
 //! | [`descriptors`] | how many connections and files each part of the node may have open |
 //! | [`shares`] | how much of a common limit one actor type, app or client gets |
-//! | [`held`] | how much memory all bodies and their trees may hold |
+//! | [`held`] | how much memory all bodies and their parsed forms may hold |
 //! | [`problems`] | the list to which each part reports what an operator must know |
 //!
 //! # Guarantees

@@ -1,8 +1,8 @@
-//! The hook by which the simulation (`tests/sim`) runs a node on its own machine, replacing the
+//! The hook by which the simulation (`tests/sim`) runs a node on a simulated machine, replacing the
 //! boot clock and the network.
 //!
-//! A node never installs one. [`clock`](crate::clock) and [`sockets`](crate::sockets) then use the
-//! operating system.
+//! A real node never installs one. [`clock`](crate::clock) and [`sockets`](crate::sockets) then use
+//! the operating system.
 
 use std::fmt::Debug;
 use std::io;

@@ -1,5 +1,5 @@
 //! The TCP and UDP sockets of a node: those of the operating system, or those of the [`simulated`]
-//! machine.
+//! machine. Each type wraps an `Either`: `Left` is the real socket, and `Right` the simulated one.
 //!
 //! A port is bound before the runtime starts ([`BoundTcp`], [`BoundUdp`]), and is then given to the
 //! runtime. All connections send small writes at once (`TCP_NODELAY`). Each error is that of the
@@ -119,7 +119,7 @@ impl TcpStream {
         Ok(Self(Either::Right(machine.connect(address).await?)))
     }
 
-    /// Wraps a stream that uses another transport, for example through other nodes.
+    /// Wraps a stream that uses a different transport, for example through other nodes.
     pub fn from_stream(stream: impl SimulatedStream + 'static) -> Self {
         Self(Either::Right(Box::new(stream)))
     }
@@ -170,18 +170,18 @@ impl TcpStream {
 
     /// Lets the kernel detect a peer that has disappeared.
     pub fn keep_alive(&self, probes: &TcpKeepalive) {
-        // This fails only on a broken socket, which the next read or write reports.
-        let _ = self
-            .os_socket()
-            .map(|socket| socket.set_tcp_keepalive(probes));
+        if let Some(socket) = self.os_socket() {
+            // This fails only on a broken socket, which the next read or write reports.
+            let _ = socket.set_tcp_keepalive(probes);
+        }
     }
 
     /// Makes the other side see an error, and not a normal end, when this end is dropped.
     pub fn reset_on_drop(&self) {
-        // This fails only on a broken socket.
-        let _ = self
-            .os_socket()
-            .map(|socket| socket.set_linger(Some(Duration::ZERO)));
+        if let Some(socket) = self.os_socket() {
+            // This fails only on a broken socket.
+            let _ = socket.set_linger(Some(Duration::ZERO));
+        }
     }
 
     fn os_socket(&self) -> Option<SockRef<'_>> {
@@ -305,7 +305,7 @@ impl BoundUdp {
         Ok(UdpSocket(match self.0 {
             Either::Left(socket) => {
                 socket.set_nonblocking(true)?;
-                // A smaller buffer only loses datagrams under load.
+                // A failure is ignored: a smaller buffer only loses datagrams under load.
                 let _ = SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER);
                 Either::Left(tokio::net::UdpSocket::from_std(socket)?)
             }
@@ -359,8 +359,8 @@ impl UdpSocket {
 
 /// Whether this machine has the address.
 pub fn is_local_address(address: IpAddr) -> bool {
-    // The kernel chooses the address itself as the source. A UDP socket sends nothing when it
-    // connects.
+    // For a local destination, the kernel chooses that same address as the source. Connecting a UDP
+    // socket reveals the choice without sending anything, so the port does not matter.
     let source_address = || {
         let any: IpAddr = if address.is_ipv4() {
             Ipv4Addr::UNSPECIFIED.into()

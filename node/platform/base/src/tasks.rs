@@ -112,7 +112,7 @@ impl Tasks {
         &self.0.problems
     }
 
-    /// The pool for work that would block a worker.
+    /// The pool for work that would block a worker thread of the runtime.
     pub fn compute(&self) -> &ComputePool {
         &self.0.compute
     }

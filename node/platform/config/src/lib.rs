@@ -97,7 +97,8 @@ pub struct Config {
     /// Whether the log is synced to disk. Only turned off to show in tests that durability depends
     /// on it.
     pub sync_log: bool,
-    /// `--name-owners`. Names also have owners if another node of the cluster has this flag.
+    /// `--name-owners`: names, such as those of actor types, belong to apps (see
+    /// `deploy/docs/owners.md`). This also applies if another node of the cluster has the flag.
     pub wants_name_owners: bool,
     /// `--data-check-interval`: how often the node checks its data on disk. Zero: only after a read
     /// has found corruption.
@@ -107,10 +108,10 @@ pub struct Config {
     /// `--split-size`: the node requests more partitions when its own have more bytes on disk than
     /// this, on average.
     pub split_size: u64,
-    /// `--store-memory`: bytes for the cache and the write buffers of the store. `None`: they
-    /// follow the machine.
+    /// `--store-memory`: bytes for the cache and the write buffers of the store. `None`: chosen to
+    /// suit the machine.
     pub store_memory: Option<u64>,
-    /// `--store-jobs`: threads for the flushes and compactions of the store. `None`: they follow
+    /// `--store-jobs`: threads for the flushes and compactions of the store. `None`: chosen to suit
     /// the machine.
     pub store_jobs: Option<u8>,
     /// `--dapr-internal-grpc-listen-address`: the addresses for other nodes.
@@ -168,7 +169,7 @@ impl Config {
         let has_registry = self.registry.has_own_ports();
 
         let (is_open, addresses) = match purpose {
-            // As in Dapr, sockets take the place of these two ports.
+            // As in Dapr, Unix sockets take the place of the HTTP port and the gRPC port.
             PortPurpose::Api => (self.http.unix_dir.is_none(), self.http.listen.clone()),
             PortPurpose::Peer => (true, self.peer_listen.clone()),
             PortPurpose::Metrics => (self.ports.metrics.is_some(), self.metrics_listen.clone()),
@@ -369,7 +370,7 @@ pub struct IngressConfig {
     pub trusted_proxies: Vec<IpNet>,
     /// `--ingress-route`: path and target, such as `/shop` and `app:shop`.
     pub routes: Vec<(String, String)>,
-    /// `--proxies-path`: a directory with bundles.
+    /// `--proxies-path`: a directory with the bundles that define API proxies.
     pub proxies: Option<PathBuf>,
     /// `--ingress-environment`: an environment file, in place of the cluster's.
     pub environment: Option<PathBuf>,
@@ -382,6 +383,7 @@ impl HttpConfig {
     /// The largest metadata of one gRPC call, in bytes. As in Dapr, much larger than the header
     /// block of an HTTP request.
     pub fn max_metadata_bytes(&self) -> usize {
+        // With the default read buffer of 4 KiB, this is 4 MiB.
         self.read_buffer.saturating_mul(1 << 10).min(MAX_METADATA)
     }
 }
@@ -464,8 +466,8 @@ pub struct NodeLimits {
     pub timers: usize,
     /// The maximum number of reminders of one actor.
     pub reminders_per_actor: usize,
-    /// The maximum number of deactivations that this node begins by itself at a time. Each actor
-    /// type has a few more.
+    /// The maximum number of deactivations that this node begins by itself at a time. A few more
+    /// are reserved for each actor type.
     pub deactivations: usize,
     /// The maximum number of reminder turns that begin at the same time on this node.
     pub reminder_turns: usize,

@@ -18,7 +18,8 @@ pub struct RegistryConfig {
     /// `--registry-engine-ports`. Only the value on the node that leads the registry counts.
     /// `None`: the default ports.
     pub engine_ports: Option<std::ops::RangeInclusive<u16>>,
-    /// `--nacos-port`: one more such port, and the port for gRPC of Nacos, which is 1000 higher.
+    /// `--nacos-port`: one more port like those of `ports`, and the port for gRPC of Nacos, which
+    /// is 1000 higher.
     pub nacos_ports: Option<[PortChoice; 2]>,
     /// `--registry-listen-addresses`. Empty: those of the HTTP API.
     pub listen: Vec<IpAddr>,

@@ -22,9 +22,9 @@
 //! negative one means the default, with a warning.
 //!
 //! The drain time is taken as given, up to 60 seconds ([`MAX_DRAIN`]). Dapr limits it to four
-//! fifths of its dissemination timeout, because its dissemination stops all calls. Callboard has no
-//! such round, and unlike Dapr it has no default of 2 seconds. Zero durations are taken as given
-//! too: an actor may be idle at once.
+//! fifths of its timeout for disseminating a new placement table, because that stops all calls.
+//! Callboard has no such round, and unlike Dapr it has no default of 2 seconds. Zero durations are
+//! taken as given too: an actor may be idle at once.
 //!
 //! The `digest` depends only on the effective configuration. So nodes gossip the same digest if
 //! their apps write the same configuration in different ways.
@@ -47,8 +47,8 @@ pub(crate) const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 /// Dapr's default for `reentrancy.maxStackDepth`.
 pub(crate) const DEFAULT_MAX_STACK_DEPTH: u32 = 32;
 
-/// The longest time for which hung work can delay a move, whatever the app's configuration
-/// says.
+/// The longest time for which hung work can delay an actor's move to another host, whatever the
+/// app's configuration says.
 pub const MAX_DRAIN: Duration = Duration::from_secs(60);
 
 /// How many actor types one app may host.
@@ -214,6 +214,7 @@ struct ConfigDocument {
     entities: Vec<String>,
     settings: TypeSettings,
     drain_rebalanced: bool,
+    /// The blocks of `entitiesConfig`: the types that each one names, and their settings.
     blocks: Vec<(Vec<String>, TypeSettings)>,
 }
 
@@ -427,6 +428,7 @@ fn digest(types: &BTreeMap<Arc<str>, ActorTypeConfig>) -> u64 {
                 .map_or(u128::MAX, |timeout| timeout.as_nanos())
                 .to_le_bytes(),
         );
+        // Two flags in one byte: bit 0 for reentrancy, bit 1 for `commit_at_turn_end`.
         let mode = u8::from(reentrancy.enabled) + 2 * u8::from(*commit_at_turn_end);
         hasher.update(&[u8::from(*drain_rebalanced), mode]);
         hasher.update(&reentrancy.max_stack_depth.to_le_bytes());

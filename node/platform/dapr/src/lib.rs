@@ -16,8 +16,9 @@
 //!
 //! # Guarantees
 //!
-//! - A second name for a broker opens no protected topic, and hides no data (`pubsub/aliases.rs`;
-//!   `node/blocks/pubsub/server/src/alias_resolver.rs`).
+//! A second pub/sub Component for the same broker (an alias) gives no access to a protected topic,
+//! and hides no stored events (`pubsub/aliases.rs`;
+//! `node/blocks/pubsub/server/src/alias_resolver.rs`).
 
 pub mod actor_config;
 pub mod pubsub;

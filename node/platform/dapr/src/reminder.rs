@@ -4,15 +4,16 @@
 //! the [`Schedule`] from them. [`ReminderRequest::plan`] turns relative times into absolute ones,
 //! once, by the clock of the node that proposes the command.
 //!
-//! Failures. A policy decides how many *attempts* one occurrence gets. An attempt counts only if
-//! the app has responded or timed out, but not if a host was lost or an owner was
-//! fenced. After the last attempt the occurrence is given up and the schedule continues. Many
-//! retries without an interval would keep the app busy without pause. So attempts are at least
-//! [`RETRY_FLOOR`] apart after [`UNPACED_ATTEMPTS`], or from the first one if the policy has no
-//! limit.
+//! An *occurrence* is one due time of a reminder. The failure policy decides how many *attempts* to
+//! deliver it are made. An attempt counts only if the app has responded or timed out, but not if a
+//! host was lost or an owner was replaced. After the last attempt the occurrence is given up and
+//! the schedule continues. Many retries without an interval would keep the app busy without pause.
+//! So attempts are at least [`RETRY_FLOOR`] apart after [`UNPACED_ATTEMPTS`], or from the first one
+//! if the policy has no limit.
 //!
-//! *Deliberately absent:* the machine's row types (this crate does not know them; the fields match
-//! one to one), the due table (in `callboard-actors-core`), a clock.
+//! `schedule` computes the due times of reminders, and `job` those of jobs. Neither reads a clock.
+//! The stored rows, whose fields match these types, are in `callboard-machine`, and the table of
+//! due reminders is in `callboard-actors-core`.
 
 pub mod job;
 pub mod schedule;
@@ -76,9 +77,10 @@ pub struct ReminderRequest {
     /// When it fires first: an instant or a duration, as given. Empty: one period after the
     /// registration.
     pub due_time: String,
-    /// The time between firings, perhaps after `Rn/`, as given. Empty: it fires once.
+    /// The time between firings, as given. The prefix `R<n>/` limits them to `n`. Empty: it fires
+    /// once.
     pub period: String,
-    /// When it ends: an instant or a duration, as given. Empty: never.
+    /// When it expires: an instant or a duration, as given. Empty: never.
     pub ttl: String,
     /// Whether to replace an existing reminder of the same name. If not, such a reminder is an
     /// error.
@@ -87,7 +89,8 @@ pub struct ReminderRequest {
     pub policy: FailurePolicy,
 }
 
-/// A request with absolute times, which the command contains in addition to the texts.
+/// The absolute times of a request. The command that stores the reminder has them in addition to
+/// the texts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReminderPlan {
     /// When the first occurrence is due.
@@ -238,19 +241,23 @@ fn parse_failure_policy(fields: &JsonFields<'_>) -> Result<FailurePolicy, json::
     match (policy.object("drop")?, policy.object("constant")?) {
         (None, None) if policy.is_empty() => Ok(FailurePolicy::default()),
         (Some(_), None) => Ok(FailurePolicy::Drop),
-        (None, Some(constant)) => Ok(FailurePolicy::Constant {
-            interval_micros: constant
-                .non_null("interval")
-                .map_or(Some(0), parse_interval_micros)
-                .ok_or(malformed.clone())?,
-            max_retries: match constant
+        (None, Some(constant)) => {
+            let interval_micros = match constant.non_null("interval") {
+                None => 0,
+                Some(text) => parse_interval_micros(text).ok_or(malformed.clone())?,
+            };
+            let max_retries = constant
                 .non_null("maxRetries")
-                .or_else(|| constant.non_null("max_retries"))
-            {
+                .or_else(|| constant.non_null("max_retries"));
+            let max_retries = match max_retries {
                 None => None,
                 Some(text) => Some(text.trim_matches('"').parse().map_err(|_| malformed)?),
-            },
-        }),
+            };
+            Ok(FailurePolicy::Constant {
+                interval_micros,
+                max_retries,
+            })
+        }
         (None, None) | (Some(_), Some(_)) => Err(malformed),
     }
 }
@@ -258,7 +265,7 @@ fn parse_failure_policy(fields: &JsonFields<'_>) -> Result<FailurePolicy, json::
 /// Parses a JSON duration into microseconds: a Go duration (`"1s"`, `"0h0m1s0ms0µs"`, protobuf's
 /// `"1.5s"`) or a number of seconds.
 fn parse_interval_micros(text: &str) -> Option<u64> {
-    // The tree of a long text could be very large.
+    // Refuse a long array or object unparsed, because its JSON tree could be very large.
     if text.len() > duration::MAX_TIME_TEXT && !text.starts_with('"') {
         return None;
     }

@@ -1,4 +1,5 @@
-//! What a building block implements to be part of a node.
+//! The traits by which a building block, such as actors or pub/sub, plugs its HTTP routes and gRPC
+//! methods into the node's API server. The server then needs no knowledge of the block.
 
 use std::fmt::Debug;
 use std::net::SocketAddr;
@@ -44,7 +45,7 @@ pub trait DaprApi: Send + Sync + 'static {
         wrong_call_type()
     }
 
-    /// Adds the metrics of this API to the node's page.
+    /// Adds the metrics of this API to the node's metrics page.
     fn register_metrics(&self, _metrics: &Metrics) {}
 
     /// Observes the arrival of a gRPC call from `client`, before admission and authorization.
@@ -67,6 +68,7 @@ pub trait DaprApi: Send + Sync + 'static {
 /// An HTTP route of a [`DaprApi`], with the decoded parameters of its path.
 pub trait DaprRoute: Debug + Send + Sync {
     /// Matches a cleaned, escaped `path` below the prefix of `version`, such as `jobs/nightly`.
+    /// Cleaning resolves `.`, `..` and repeated slashes.
     ///
     /// # Errors
     ///
@@ -105,7 +107,8 @@ pub trait DaprRoute: Debug + Send + Sync {
     /// Tags a recorded span with the target of `request`, such as an actor or a store.
     fn tag_span(&self, _span: &mut Span, _request: &Request<Body>) {}
 
-    /// Whether the handler reads `trace` from the request's extensions, which cost an allocation.
+    /// Whether the handler reads `trace` from the request's extensions. If not, the node saves the
+    /// allocation for putting it there.
     fn reads_trace(&self, _trace: &TraceContext) -> bool {
         false
     }
@@ -145,7 +148,8 @@ pub trait DaprMethod: Debug + Send + Sync {
         false
     }
 
-    /// Whether the handler reads `trace` from the request's extensions, which cost an allocation.
+    /// Whether the handler reads `trace` from the request's extensions. If not, the node saves the
+    /// allocation for putting it there.
     fn reads_trace(&self, trace: &TraceContext) -> bool {
         trace.parent.is_some()
     }

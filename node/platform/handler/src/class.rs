@@ -1,4 +1,5 @@
-//! How the node admits and counts a request.
+//! The classes by which the node admits requests. Each route names its class, which says whether a
+//! Configuration can deny it, and which limit on requests in flight applies.
 
 use callboard_resources::api::EndpointGroup;
 
@@ -42,8 +43,9 @@ impl RequestClass {
 
 /// A limit on requests in flight.
 ///
-/// A request never waits for one of the same pool that the node itself serves. For example, an
-/// actor can save its state while calls that wait for the actor have exhausted [`Self::Calls`].
+/// The pools are separate so that a full one cannot deadlock: a request never waits for one of the
+/// same pool that the node itself serves. For example, an actor can save its state while calls that
+/// wait for the actor have exhausted [`Self::Calls`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestPool {
     /// Requests that wait for the code of an app or for an external service.

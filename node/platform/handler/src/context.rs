@@ -24,8 +24,8 @@ pub struct HandlerContext {
     pub phase: watch::Receiver<NodePhase>,
     /// Cancelled when the node closes its servers, which ends all subscriptions.
     ///
-    /// They outlast [`NodePhase::Draining`], because Dapr's SDK for .NET subscribes again as soon
-    /// as its stream ends.
+    /// Subscriptions outlast [`NodePhase::Draining`], because Dapr's SDK for .NET subscribes again
+    /// as soon as its stream ends.
     pub closing: CancellationToken,
 }
 

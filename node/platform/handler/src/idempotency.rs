@@ -1,10 +1,11 @@
-//! Reads the idempotency key of a request, and decides who its caller is and what counts as the
-//! same request.
+//! Reads the idempotency key of a request. A retry with the same key gets the stored outcome
+//! instead of running again, so this module decides what counts as the same caller and the same
+//! request.
 //!
-//! Keys are scoped to their caller, which consists of the app, and of the client and the user that
-//! the app or the ingress names. An actor may also check credentials by itself, and a stored
-//! response would bypass that check. So credentials are part of the request's fingerprint: a retry
-//! with other credentials is refused. If they were part of the caller's identity, the retry would
+//! Keys are scoped to their caller: the app, plus the client and the user that the app or the
+//! ingress names in headers. An actor may also check credentials by itself, and a stored response
+//! would bypass that check. So credentials are part of the request's fingerprint: a retry with
+//! different credentials is refused. If they were part of the caller's identity, the retry would
 //! run again.
 
 use std::time::Duration;
@@ -40,7 +41,7 @@ impl<'a> CallerKey<'a> {
     ///
     /// # Errors
     ///
-    /// The key is empty or too long, or the request has different keys, clients or users.
+    /// The key is empty or too long, or the request has conflicting keys, clients or users.
     pub fn from_call(headers: &'a HeaderMap) -> Result<Option<Self>, ApiError> {
         if headers.has_rare(&IDEMPOTENCY_KEY) {
             Self::parse(headers, &[])
@@ -56,7 +57,7 @@ impl<'a> CallerKey<'a> {
     ///
     /// # Errors
     ///
-    /// The key is empty or too long, or the request has different keys, clients or users.
+    /// The key is empty or too long, or the request has conflicting keys, clients or users.
     pub fn from_publish(
         headers: &'a HeaderMap,
         metadata: &mut EventMetadata,
@@ -112,18 +113,18 @@ impl<'a> CallerKey<'a> {
     /// Derives the stored key for an actor call by the app `caller`. `request` holds the call's
     /// method, query and body.
     pub fn for_call(&self, caller: &str, request: [&[u8]; 3], window: Duration) -> IdempotencyKey {
+        if !self.user.is_empty() {
+            // The caller has authenticated the user, whose credentials may change between attempts.
+            return self.for_request(caller, request.into_iter(), window);
+        }
+
         let credentials =
             header_values(self.headers, AUTHORIZATION).chain(header_values(self.headers, COOKIE));
-        let has_user = !self.user.is_empty();
-        self.for_request(
-            caller,
-            request.into_iter().chain(credentials.filter(|_| !has_user)),
-            window,
-        )
+        self.for_request(caller, request.into_iter().chain(credentials), window)
     }
 
     /// Derives the stored key for a request of the app `caller`. A retry must have the same
-    /// `parts`.
+    /// `parts`, and is recognised for the length of `window`.
     pub fn for_request<'p>(
         &'p self,
         caller: &str,

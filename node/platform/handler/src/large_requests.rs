@@ -1,10 +1,11 @@
 //! Handling of requests whose bodies are slow to parse, or grow a lot in memory.
 //!
-//! The handler of such a request begins in the compute pool, and returns to the workers when it
-//! first waits. By then it has parsed and checked the body. The parsed data counts as
-//! body memory until the request has its response.
+//! Parsing such a body on an async worker would stall other requests. So its handler begins in the
+//! compute pool, the node's threads for CPU-heavy work, and returns to the async workers when it
+//! first waits. By then it has parsed and checked the body. The parsed data counts against the
+//! node's memory limit for bodies until the request has its response.
 //!
-//! Values of state and data of events stay text. So no limit applies to what is inside them.
+//! State values and event data are passed on unparsed, so no limit applies to what is inside them.
 
 use callboard_base::held::HeldMemory;
 use callboard_http::body::Body;
@@ -17,7 +18,7 @@ use http::{Request, Response};
 
 use crate::context::HandlerContext;
 
-/// The share of the compute pool that the requests of this node's app use.
+/// The name under which API requests use the compute pool, which is shared fairly among such names.
 pub const API_COMPUTE_USER: &str = "api";
 
 /// The members whose values the node passes on without parsing them.
@@ -73,7 +74,7 @@ pub async fn handle(
     let (head, body) = request.into_parts();
     let body = match body.collect(node.config.http.max_body).await {
         Ok(body) => body,
-        // Each handler has its own response to this error.
+        // Pass the error on in the body, because each handler has its own response to it.
         Err(error) => return handler(Request::from_parts(head, Body::failed(error))).await,
     };
 
@@ -114,8 +115,8 @@ where
     driven.await
 }
 
-/// Reserves the memory for giving each of `items` items a copy of the request's metadata. The limit
-/// of the body does not limit this product.
+/// Reserves the memory for giving each of `items` items a copy of the request's metadata. The
+/// copies can be far larger than the body, so they need limits of their own.
 ///
 /// # Errors
 ///
@@ -148,8 +149,8 @@ pub fn reserve_metadata_copies<'a>(
     HeldMemory::for_tree(bytes + copies * VALUE_BYTES).map(Some)
 }
 
-/// Counts the values of a JSON text, without those inside of [`PAYLOAD_MEMBERS`]. It does not check the
-/// syntax.
+/// Counts the values of a JSON text, without those inside of [`PAYLOAD_MEMBERS`]. It does not check
+/// the syntax.
 fn count_outline_values(text: &[u8]) -> u64 {
     let mut values = 1;
     // How many arrays and objects of a payload are open.

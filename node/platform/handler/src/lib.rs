@@ -1,4 +1,5 @@
-//! What a building block implements and uses to serve an API of the node.
+//! What a building block, such as actors or pub/sub, implements and uses to serve an API of the
+//! node.
 //!
 //! A block owns its routes, handlers, errors and metrics. `callboard-api` owns what applies to
 //! every request: tokens, admission, middleware and the log of calls. This crate is the contract

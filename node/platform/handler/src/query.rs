@@ -15,7 +15,7 @@ impl QueryParameters {
     ///
     /// 400 if a name or a value has an invalid escape.
     pub fn parse(text: &str) -> Result<Self, ApiError> {
-        // The library lets malformed escapes pass.
+        // Validate first, because `form_urlencoded` accepts malformed escapes.
         query_unescape(text).map_err(ApiError::bad_request)?;
         Ok(Self(
             form_urlencoded::parse(text.as_bytes())

@@ -10,7 +10,7 @@ const TRACED_HEADER_PREFIX: &str = "dapr-";
 /// The suffixes of binary or secret headers, which are left out.
 const HIDDEN_SUFFIXES: [&str; 2] = ["-bin", "-token"];
 
-/// Adds the headers that users want to see.
+/// Adds the `dapr-*` headers, except binary and secret ones.
 pub fn tag_headers(span: &mut Span, headers: &HeaderMap) {
     for (name, value) in headers {
         let name = name.as_str();

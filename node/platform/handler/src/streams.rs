@@ -1,4 +1,5 @@
-//! Calls with more than one message, which last until the node ends them.
+//! Helpers for streaming gRPC calls, such as subscriptions. Clients keep these open indefinitely,
+//! so the node must end them itself when it stops.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -53,8 +54,8 @@ pub async fn first_message<M>(
     }
 }
 
-/// Ends the messages of a client when the node drains. Tools keep their stream open between their
-/// requests.
+/// Ends a client's stream of messages when the node drains. Tools keep their stream open between
+/// requests, and would otherwise delay the shutdown.
 pub fn until_draining(node: &HandlerContext, messages: Body) -> Body {
     Body::stream(StreamBody::new(
         BodyStream::new(messages).take_until(wait_for_drain(node.phase.clone())),
@@ -62,7 +63,7 @@ pub fn until_draining(node: &HandlerContext, messages: Body) -> Body {
 }
 
 async fn wait_for_drain(mut phase: watch::Receiver<NodePhase>) {
-    // After an error, the node is gone.
+    // An error means that the node is gone, which ends the wait too.
     let _ = phase.wait_for(|phase| *phase == NodePhase::Draining).await;
 }
 
@@ -116,12 +117,13 @@ impl<M: Message + Unpin, S: Stream<Item = Result<M, GrpcStatus>> + Unpin> http_b
                 .unwrap_or_else(|| Err(ended_by_node())),
         };
 
-        Poll::Ready(Some(Ok(match message {
+        let frame = match message {
             Ok(message) => Frame::data(frame::encode(&message)),
             Err(status) => {
                 self.ended = true;
                 Frame::trailers(status.into_trailers())
             }
-        })))
+        };
+        Poll::Ready(Some(Ok(frame)))
     }
 }

@@ -1,4 +1,4 @@
-//! Unary calls, and API errors as gRPC statuses.
+//! Helpers for unary gRPC calls: decodes the request, and encodes the response or an API error.
 
 use std::future::Future;
 
@@ -66,8 +66,8 @@ pub fn status_response(status: GrpcStatus) -> Response<Body> {
     status.into_response()
 }
 
-/// The maximum size of an error's text. The text is sent twice, and some clients accept only 8 KiB
-/// of metadata.
+/// The maximum size of an error's text. The text is sent twice, as the message and in the details,
+/// and some clients accept only 8 KiB of metadata.
 const MAX_ERROR_TEXT_BYTES: usize = 1_024;
 
 /// Builds the response for an API error. If the error has no details, its code is sent as the
@@ -90,6 +90,7 @@ pub fn error_response(error: ApiError) -> Response<Body> {
 
     let text = &error.message[..error.message.floor_char_boundary(MAX_ERROR_TEXT_BYTES)];
     let mut response = status_response(GrpcStatus::with_details(error.grpc, text, details));
+    // The API server reads the code from here when it records the call.
     response.extensions_mut().insert(error.code);
     response
 }

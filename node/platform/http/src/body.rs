@@ -5,7 +5,7 @@
 //! body holds one chunk in memory at a time; only [`Body::collect`], which has a limit, holds more.
 //!
 //! If a request's body is too large, the rest of it is read for a moment and dropped. Most clients
-//! read the response only after they have sent everything.
+//! read the response only after they have sent everything, and would otherwise never see the error.
 //!
 //! A body that is collected must arrive fast enough. A client that stops sending, or sends very
 //! slowly, gets an error. Otherwise its request would count against the node's limits for ever.
@@ -120,8 +120,8 @@ impl Body {
         Self { kind, memory: None }
     }
 
-    /// Counts the data that the node collects from this body as `memory`. Data that it only
-    /// forwards does not count.
+    /// Charges the data that is collected from this body to `memory`, a reservation against the
+    /// node's limit for all bodies. Data that is only forwarded is not charged.
     #[must_use]
     pub fn counted(self, memory: Arc<HeldMemory>) -> Self {
         Self {
@@ -169,8 +169,9 @@ impl Body {
         }
     }
 
-    /// Wraps the body of a request like [`Body::incoming`], with [`Body::counted`] memory. It
-    /// counts until the second value is dropped, which should be when the request has its response.
+    /// Wraps the body of a request like [`Body::incoming`], with [`Body::counted`] memory. The
+    /// memory stays charged until the returned reservation is dropped, which should be when the
+    /// request has its response.
     pub fn received(incoming: Incoming, version: Version, limit: u64) -> (Self, Arc<HeldMemory>) {
         let memory = HeldMemory::for_unread_body();
         let body = Self::incoming(incoming, version, limit).counted(memory.clone());
@@ -186,7 +187,7 @@ impl Body {
     /// Creates a body whose reader gets this error.
     pub fn failed(error: Error) -> Self {
         let (sender, body) = Self::channel(1);
-        // The channel is open and empty.
+        // This cannot fail, because the channel is open and empty.
         let _ = sender.try_send(Err(error));
         body
     }
@@ -279,7 +280,8 @@ impl Body {
 
     /// Reads the whole body like [`Body::collect`], for a request whose body may be wrapped in a
     /// [stream](Body::stream). `collect` drops a stream that is too large at once, which is right
-    /// only for a response.
+    /// only for a response. This function first discards the rest, so that the client can read the
+    /// error.
     ///
     /// # Errors
     ///
@@ -298,9 +300,10 @@ impl Body {
 
     /// Records that the node holds this many bytes of the body.
     fn charge_memory(&self, bytes: u64) -> Result<(), Error> {
-        self.memory
-            .as_ref()
-            .map_or(Ok(()), |memory| memory.grow_to(bytes).map_err(Error::from))
+        if let Some(memory) = &self.memory {
+            memory.grow_to(bytes)?;
+        }
+        Ok(())
     }
 
     async fn read_to_end(&mut self, limit: u64) -> Result<Bytes, Error> {
@@ -319,8 +322,8 @@ impl Body {
             return Ok(first);
         }
 
-        // Reserve memory for the rest at once. Otherwise, bodies that arrive together could all run
-        // out of it.
+        // Reserve memory for the rest at once. Otherwise, bodies that arrive together could each
+        // get a part of the memory, and none would complete.
         self.charge_memory(first.len() as u64 + self.size_hint().lower())?;
         let Some(mut next) = self.next_chunk_paced(&mut pace).await? else {
             return Ok(first);
@@ -421,8 +424,7 @@ async fn discard_rest(body: &mut (impl HttpBody<Data = Bytes> + Unpin)) {
 /// Measures how fast a collected body arrives.
 #[derive(Debug, Default)]
 pub struct CollectPace {
-    /// When the reader had to wait for the first time. Data that arrived before that does not
-    /// count.
+    /// When the reader had to wait for the first time. The time before that does not count.
     since: Option<Instant>,
     received: u64,
 }
@@ -444,7 +446,7 @@ impl CollectPace {
     }
 }
 
-/// The most memory that is reserved because of a declared length, which may be false.
+/// The most memory that is allocated in advance because of a declared length, which may be false.
 const MAX_PREALLOCATION: u64 = 1 << 20;
 
 impl HttpBody for Body {

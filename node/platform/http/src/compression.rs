@@ -51,7 +51,8 @@ pub fn gzip(headers: &mut HeaderMap, body: Bytes) -> Bytes {
     }
 }
 
-/// Why a body cannot be decompressed. A check of its compressed bytes would prove nothing.
+/// Why a body cannot be decompressed. There is no fallback to the compressed bytes, because a
+/// policy that checked those would prove nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The decompressed body exceeds the limit.
@@ -70,7 +71,8 @@ pub enum DecodeError {
 
 /// Decompresses a body to at most `limit` bytes, and removes `Content-Encoding`.
 ///
-/// `reserve_memory` is called with the size of each decompressed chunk before it is appended to the result.
+/// `reserve_memory` is called with the size of each decompressed chunk before it is appended to the
+/// result.
 ///
 /// # Errors
 ///
@@ -87,7 +89,7 @@ pub fn decode(
         .map(|value| value.as_bytes().to_ascii_lowercase());
     let joined = values.collect::<Vec<_>>().join(&b',');
     let codings = joined.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
-    // Some clients write the character set here.
+    // Ignore `utf-8`, because some clients wrongly put the character set into this header.
     let codings: Vec<_> = codings
         .filter(|coding| !matches!(*coding, b"" | b"identity" | b"utf-8" | b"utf8"))
         .collect();

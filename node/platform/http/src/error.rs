@@ -76,7 +76,7 @@ macro_rules! codes {
                     .map_or("common", |(_, category)| category)
             }
 
-            /// The default HTTP status. An endpoint may use another one.
+            /// The default HTTP status. An endpoint may use a different one.
             pub const fn status(self) -> StatusCode {
                 match self {
                     $(ApiCode::$name => StatusCode::$status,)*
@@ -356,8 +356,7 @@ impl ApiError {
             message: &self.message,
             details,
         };
-        // Strings and JSON values can always be serialized. The fallback only avoids a panic in the
-        // code.
+        // Strings and JSON values can always be serialized, so the fallback is never used.
         let json = serde_json::to_vec(&shape).unwrap_or_default();
 
         let mut response = Response::new(Body::full(json));
@@ -366,7 +365,10 @@ impl ApiError {
             .headers_mut()
             .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         if let Some(after) = self.retry_after {
-            let seconds = after.as_secs() + u64::from(after.subsec_nanos() > 0);
+            let mut seconds = after.as_secs();
+            if after.subsec_nanos() > 0 {
+                seconds += 1;
+            }
             response
                 .headers_mut()
                 .insert(RETRY_AFTER, HeaderValue::from(seconds.max(1)));

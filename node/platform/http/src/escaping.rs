@@ -63,7 +63,8 @@ pub enum PlusMeaning {
 ///
 /// [`UnescapeError::Escape`] for the first malformed escape.
 pub fn percent_decode(text: &[u8], plus: PlusMeaning) -> Result<Vec<u8>, UnescapeError> {
-    // The library lets malformed escapes pass. Go, and so Dapr, does not.
+    // Validate first: `percent_encoding` accepts malformed escapes, but Go, and so Dapr, refuses
+    // them.
     let first_malformed =
         (0..text.len()).find(|&index| text[index] == b'%' && !starts_with_escape(&text[index..]));
     if let Some(start) = first_malformed {
@@ -84,9 +85,9 @@ pub fn percent_decode(text: &[u8], plus: PlusMeaning) -> Result<Vec<u8>, Unescap
     Ok(decoded.into_owned())
 }
 
-/// Escapes the bytes of a path with its query that Go accepts and [`http::Uri`] refuses: `<`, `>`,
-/// a backtick in the path, `"` in the query, and bytes that are not UTF-8. All other bytes stay as
-/// they are.
+/// Escapes those bytes of a request target (path and query) that Go accepts but [`http::Uri`]
+/// refuses: `<`, `>`, a backtick in the path, `"` in the query, and bytes that are not UTF-8. All
+/// other bytes stay as they are.
 pub fn escape_target(target: &[u8]) -> String {
     let mut escaped = String::with_capacity(target.len());
     let mut is_query = false;

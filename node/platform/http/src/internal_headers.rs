@@ -1,4 +1,5 @@
-//! Headers that nodes use among themselves for an invocation. Callers and HTTP apps never see them.
+//! Headers that nodes use among themselves for a service invocation, the call of one app's method
+//! by another app. Callers and HTTP apps never see them.
 //!
 //! Between nodes, an invocation is always an HTTP request. If the caller or the app speaks gRPC,
 //! these headers hold what HTTP cannot express.
@@ -8,7 +9,7 @@ use http::{HeaderMap, Request, Uri};
 
 use super::escaping::{PlusMeaning, UnescapeError, percent_decode};
 
-/// The method, if decoding the path would change it.
+/// The name of the invoked method, if it differs from the decoded path.
 pub const METHOD: HeaderName = HeaderName::from_static("callboard-method");
 /// The type URL of the data in a request or a response.
 pub const TYPE_URL: HeaderName = HeaderName::from_static("callboard-type-url");
@@ -21,7 +22,8 @@ pub const PROXIED: HeaderName = HeaderName::from_static("callboard-proxied");
 /// retries.
 pub const FAIL_FAST: HeaderName = HeaderName::from_static("callboard-at-once");
 
-/// Marks a call whose ingress route has opened this path of the app, even if it is a callback.
+/// Marks a call whose ingress route explicitly allows this path of the app, even if it is a
+/// callback that normally only the node may call.
 pub const CALLBACK_ALLOWED: HeaderName = HeaderName::from_static("callboard-opened");
 
 /// Marks an actor call from the ingress, which must not reach the methods that receive events.

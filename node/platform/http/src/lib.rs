@@ -4,10 +4,22 @@
 //! A [`client`] always says whether a failed request may have reached its server. The retries of
 //! the crates above depend on that.
 //!
+//! | module | provides |
+//! |---|---|
+//! | `server`, `client`, `grpc` | the protocols |
+//! | `body`, `compression`, `observed` | bodies, their compression, and their observation for metrics |
+//! | `error` | the error responses of the APIs |
+//! | `escaping` | percent-encoding |
+//! | `internal_headers`, `trace_context` | the headers among nodes, and those of traces |
+//! | `rare_headers` | a fast lookup of headers that are usually absent |
+//! | `sites` | the refusal of cross-site requests from browsers |
+//! | `tunnel`, `tunnel_mark` | websockets through the node |
+//! | `limits`, `open_count` | common limits, and a counter that enforces one |
+//!
 //! # Guarantees
 //!
-//! - A call that leaves a node reaches no API of a node, and no credentials of a cloud
-//!   (`client/egress.rs`).
+//! - A call to an external server reaches neither the API of a node nor the metadata endpoint at
+//!   which a cloud hands out credentials (`client/egress.rs`).
 
 pub mod body;
 pub mod client;

@@ -37,6 +37,7 @@ impl Body {
     #[must_use]
     pub fn holding(self, guard: impl Send + Unpin + 'static) -> Self {
         self.observed(move |_frame| {
+            // This makes the closure capture the guard.
             let _guard = &guard;
         })
     }

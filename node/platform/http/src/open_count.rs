@@ -1,4 +1,5 @@
-//! A bounded counter of open connections or requests.
+//! A bounded counter of open connections or requests. It enforces a limit without making anyone
+//! wait, and lets a closing server wait until all have ended.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -6,12 +6,15 @@
 //! There are limits for the number of connections (503 above it), the size of a request's head (431
 //! above it), the time in which a head must arrive, and the time that a connection may be idle. The
 //! handler decides how long a response may take: during a request, a connection is cut only if its
-//! client does not read. If an HTTP/2 client does not read one of its responses, only this one ends
-//! (`unread`). Compressed headers are measured before they are decoded (`header_guard`). Over
-//! HTTP/1.1, a path or a query may have all bytes that Dapr accepts (`target_escaper`).
+//! client does not read. If an HTTP/2 client does not read one of its responses, only that response
+//! is aborted (`unread`). Compressed headers are measured before they are decoded (`header_guard`).
+//! Over HTTP/1.1, a path or a query may have all bytes that Dapr accepts (`target_escaper`).
 //!
-//! A server at its connection limit closes idle connections before it refuses a client
-//! (`table`).
+//! A server at its connection limit closes idle connections before it refuses a client (`table`).
+//!
+//! `connection` serves one connection, and `activity` tracks its timeouts. `stream` and `tls` are
+//! the listeners, `handler` is the trait that an API implements, `limits` has the settings, and
+//! `shared` the state of all connections.
 //!
 //! When the server closes, it accepts no more connections, waits for the requests in flight, and
 //! cuts the rest after the grace period.
@@ -306,18 +309,16 @@ impl ServerShared {
         slot: Option<ConnectionSlot>,
         handler: ErasedHandler,
     ) {
-        match slot.zip(self.connections.try_acquire()) {
-            Some((slot, count_guard)) => {
-                let task = connection::run(self.clone(), stream, handler, slot, count_guard);
-                self.tasks.spawn(TaskKind::Work, "connection", task);
-            }
-            None => {
-                // If there are too many refusals as well, just close the connection.
-                if let Some(count_guard) = self.refusals.try_acquire() {
-                    self.tasks
-                        .spawn(TaskKind::Work, "refusal", refuse(stream, count_guard));
-                }
-            }
+        if let (Some(slot), Some(count_guard)) = (slot, self.connections.try_acquire()) {
+            let task = connection::run(self.clone(), stream, handler, slot, count_guard);
+            self.tasks.spawn(TaskKind::Work, "connection", task);
+            return;
+        }
+
+        // If there are too many refusals as well, just close the connection.
+        if let Some(count_guard) = self.refusals.try_acquire() {
+            self.tasks
+                .spawn(TaskKind::Work, "refusal", refuse(stream, count_guard));
         }
     }
 }

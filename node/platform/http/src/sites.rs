@@ -113,7 +113,7 @@ impl SiteRules {
         // forwarded it.
         let is_passed_on =
             foreign_target.is_none() && matches!(site, Some("same-origin" | "same-site"));
-        if let Some(origin) = headers.get(ORIGIN).filter(|_| !is_passed_on) {
+        if !is_passed_on && let Some(origin) = headers.get(ORIGIN) {
             let origin = origin.to_str().unwrap_or_default();
             if !self.admits_origin(origin, host) {
                 return Some(SiteRefusal::Origin(origin.to_owned()));
@@ -131,8 +131,12 @@ impl SiteRules {
         }
 
         // A local client that uses a foreign host name points to DNS rebinding.
-        let (host, _) = foreign_target.filter(|_| client.is_loopback())?;
-        Some(SiteRefusal::Host((*host).to_owned()))
+        if client.is_loopback()
+            && let Some((host, _port)) = foreign_target
+        {
+            return Some(SiteRefusal::Host((*host).to_owned()));
+        }
+        None
     }
 
     /// Whether pages of `origin` may use this node. Pages of `target_host`, to which the request is
@@ -169,8 +173,8 @@ impl SiteRules {
         let host = host.to_ascii_lowercase();
         let name = trim_host(&host);
         if let Ok(address) = name.parse::<IpAddr>() {
-            // 0.0.0.0 is this machine, too, but browsers may not say which page sends such a
-            // request.
+            // Refuse 0.0.0.0 from browsers: it reaches this machine too, but they may omit the
+            // headers that say which page sends the request.
             let agent = head.headers.get(USER_AGENT);
             return !address.is_unspecified()
                 || agent.is_none_or(|agent| !agent.as_bytes().starts_with(b"Mozilla/"));
@@ -205,7 +209,7 @@ fn host_and_port(head: &Parts) -> Option<(&str, u16)> {
         Some((name, Ok(port))) => (name, port),
         Some((_, Err(_))) | None => (host_port, 80),
     };
-    Some((name, port)).filter(|(name, _)| !name.is_empty())
+    (!name.is_empty()).then_some((name, port))
 }
 
 /// Strips the brackets of an IPv6 address and the trailing dot of a fully qualified name.

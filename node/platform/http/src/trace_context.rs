@@ -31,7 +31,7 @@ pub const BAGGAGE: HeaderName = HeaderName::from_static("baggage");
 const MAX_BAGGAGE_BYTES: usize = 8_192;
 const MAX_BAGGAGE_MEMBERS: usize = 180;
 const MAX_BAGGAGE_MEMBER_BYTES: usize = 4_096;
-/// How many headers the runtime may add to a request, with a reserve.
+/// How many headers the node may add to a request, with a margin.
 pub const RESERVED_HEADERS: usize = 64;
 /// The length of the binary form in bytes.
 const BINARY_LEN: usize = 29;
@@ -63,16 +63,12 @@ impl SpanContext {
 
     /// Creates a child span with the same mark.
     pub fn child(self, random: u64) -> Self {
-        let span = (self.span >> 32 << 32) | u64::from((random as u32).max(1));
-        // The id must be neither the parent's nor 0.
-        Self {
-            span: if span == self.span {
-                (span ^ 2) | 1
-            } else {
-                span
-            },
-            ..self
+        let mut span = (u64::from(self.mark()) << 32) | u64::from((random as u32).max(1));
+        if span == self.span {
+            // Flip one bit to differ from the parent, and set another so that the id is not 0.
+            span = (span ^ 2) | 1;
         }
+        Self { span, ..self }
     }
 
     /// Creates a child span for a turn, with a different mark.
@@ -128,8 +124,7 @@ pub fn mark_turn(
         }
         Some(parent) => parent.child_for_turn(random()),
         None => {
-            let fresh = || (u128::from(random()) << 64) | u128::from(random());
-            let trace = fresh().max(1);
+            let trace = ((u128::from(random()) << 64) | u128::from(random())).max(1);
             SpanContext {
                 trace,
                 span: random() | 1,
@@ -164,7 +159,7 @@ pub enum InvalidTraceHeaders {
     /// The header `baggage` breaks its grammar or a limit.
     #[error(transparent)]
     Baggage(#[from] InvalidBaggage),
-    /// The header map has no capacity for the headers that the runtime adds. Adding them would
+    /// The header map has no capacity for the headers that the node adds. Adding them would
     /// panic.
     #[error("the request has too many headers")]
     Headers(#[from] MaxSizeReached),
@@ -175,8 +170,8 @@ pub enum InvalidTraceHeaders {
 #[error("invalid baggage header: {0}")]
 pub struct InvalidBaggage(&'static str);
 
-/// Replaces the trace headers of a request by those of its new span. `should_sample` decides
-/// whether a new trace is recorded.
+/// Replaces the trace headers of a request by those of its new span. `random` supplies a trace id
+/// and a span id, and `should_sample` decides whether a new trace is recorded.
 ///
 /// # Errors
 ///
@@ -186,7 +181,7 @@ pub fn accept(
     random: impl FnOnce() -> (u128, u64),
     should_sample: impl FnOnce(u128) -> bool,
 ) -> Result<TraceContext, InvalidTraceHeaders> {
-    // Only a map that is large already can reach the limit of its type.
+    // Only a map that is already large can reach the maximum size of a `HeaderMap`.
     if headers.len() > RESERVED_HEADERS {
         headers.try_reserve(RESERVED_HEADERS)?;
     }
@@ -256,7 +251,8 @@ impl TraceContext {
 /// Parses a `traceparent` of version 00, or of a later version that begins in the same way.
 fn parse_traceparent(value: &[u8]) -> Option<SpanContext> {
     let (text, rest) = value.trim_ascii().split_first_chunk::<55>()?;
-    let has_valid_end = match parse_hex(&text[..2])? {
+    let version = parse_hex(&text[..2])?;
+    let has_valid_end = match version {
         0 => rest.is_empty(),
         0xff => false,
         _ => rest.first().is_none_or(|next| *next == b'-'),

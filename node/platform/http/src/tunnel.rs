@@ -59,7 +59,8 @@ pub enum TunnelEntry {
     Node,
 }
 
-/// Takes a permit for one more websocket. No single entry or user can take all permits.
+/// Takes a permit for one more websocket. `user` names the party to which it is charged. No single
+/// entry or user can take all permits.
 ///
 /// # Errors
 ///
@@ -87,7 +88,8 @@ pub fn is_requested<B>(request: &Request<B>) -> bool {
         && protocol.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// Adds the headers of the upgrade. They are not forwarded, because they belong to one connection.
+/// Adds the headers of the upgrade. Each hop must add them anew, because they apply to one
+/// connection and are not forwarded.
 pub fn add_upgrade_headers(headers: &mut HeaderMap) {
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
@@ -178,7 +180,7 @@ pub async fn open_on(
     let (mut sender, connection) =
         handshake.map_err(|error| SendError::NotSent(error.to_string()))?;
     tasks.spawn(TaskKind::Work, "websocket-connection", async move {
-        // The code below notices how the connection ends.
+        // The result is not needed: a failure also shows in the response or in the relay.
         let _ = connection.with_upgrades().await;
     });
 
@@ -200,11 +202,13 @@ pub async fn open_on(
     }
 
     let (to_client, body) = Body::channel(BUFFERED_CHUNKS);
+    // Only the client's side of a websocket is counted.
+    let count_guard = None;
     spawn_relay(
         hyper::upgrade::on(&mut response),
         to_client,
         from_client,
-        None,
+        count_guard,
         tasks,
     );
     Ok(response.map(|_| body))
@@ -249,9 +253,10 @@ async fn relay(
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(CHUNK_BYTES);
-            if !matches!(reader.read_buf(&mut buffer).await, Ok(1..))
-                || read_sink.send(Ok(buffer.split().freeze())).await.is_err()
-            {
+            let Ok(1..) = reader.read_buf(&mut buffer).await else {
+                return;
+            };
+            if read_sink.send(Ok(buffer.split().freeze())).await.is_err() {
                 return;
             }
         }

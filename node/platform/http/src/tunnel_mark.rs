@@ -1,4 +1,5 @@
-//! The marker by which an HTTP client recognises a request that carries a websocket.
+//! The marker by which an HTTP client recognises a request that carries a websocket. It is separate
+//! from `tunnel`, which sets it, because that module depends on the client.
 
 use http::Request;
 

@@ -1,4 +1,5 @@
-//! Caches the keys that one server publishes.
+//! Caches the public keys (JWKS) that one issuer of tokens publishes, so that verifying a token
+//! seldom needs a network call.
 //!
 //! The first request with a token fetches them, so a node can start while the server is
 //! unreachable. They are fetched again when they are old, or when a token names an unknown key. One
@@ -52,8 +53,8 @@ impl KeyCache {
     /// Returns the keys for a token with this `kid`, fetching them if needed. Returns `None` if the
     /// server has not provided a key set.
     ///
-    /// `fetch` must limit its own time. A fetch that is dropped with its request does not count.
-    /// Otherwise a client could prevent every fetch.
+    /// `fetch` must limit its own time. A fetch that is dropped with its request does not delay the
+    /// next one. Otherwise a client that keeps disconnecting could prevent every fetch.
     pub async fn current<F: Future<Output = Option<Vec<WebKey>>>>(
         &self,
         id: Option<&str>,

@@ -13,7 +13,8 @@ use serde_json::Value;
 
 const MAX_KEYS: usize = 256;
 
-/// One key of a key set. Its numbers are in base64.
+/// One key of a key set. The fields have the names of RFC 7517 and RFC 7518: `n` and `e` are RSA's
+/// modulus and exponent, and `x` and `y` a point on the curve `crv`, all in base64url.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct WebKey {
@@ -44,7 +45,7 @@ impl WebKey {
                 .decode(text.trim_end_matches('='))
                 .unwrap_or_default()
         };
-        // Some issuers write a zero before a number, which ring refuses.
+        // Strip leading zero bytes, which some issuers write and `ring` refuses.
         let decode_number = |text: &str| {
             decode(text)
                 .into_iter()
@@ -64,7 +65,7 @@ impl WebKey {
                 .verify(message, signature_bytes)
                 .is_ok()
         };
-        // 4 marks a point with both coordinates.
+        // The leading 4 marks an uncompressed point, which has both coordinates.
         let point = || [vec![4], decode(&self.x), decode(&self.y)].concat();
 
         match (algorithm, self.kty.as_str(), self.crv.as_str()) {

@@ -26,7 +26,8 @@ pub fn decode_block(text: &str) -> Option<(String, Vec<u8>)> {
         .skip(1)
         .find(|section| !section.starts_with("EC PARAMETERS"))?;
     let (label, rest) = section.split_once("-----")?;
-    let encoded: String = rest.split_once("-----END")?.0.split_whitespace().collect();
+    let (body, _) = rest.split_once("-----END")?;
+    let encoded: String = body.split_whitespace().collect();
     Some((label.to_owned(), BASE64_STANDARD.decode(encoded).ok()?))
 }
 
@@ -38,9 +39,11 @@ pub fn public_key(text: &str) -> Option<WebKey> {
         "RSA PUBLIC KEY" => rsa_to_jwk(&der)?,
         "PUBLIC KEY" => key_info_to_jwk(first_content(&der)?)?,
         "CERTIFICATE" => {
-            let mut fields =
-                der_values(first_content(first_content(&der)?)?).filter(|(tag, _)| *tag != FIELD_0);
-            key_info_to_jwk(fields.nth(5)?.1)?
+            let signed_part = first_content(first_content(&der)?)?;
+            // Skip the optional version, then serial, algorithm, issuer, validity and subject.
+            let mut fields = der_values(signed_part).filter(|(tag, _)| *tag != FIELD_0);
+            let (_, key_info) = fields.nth(5)?;
+            key_info_to_jwk(key_info)?
         }
         _ => return None,
     };
@@ -51,17 +54,17 @@ pub fn public_key(text: &str) -> Option<WebKey> {
 pub fn parse_ec_key_pair(der: &[u8]) -> Option<(&[u8], &[u8])> {
     let fields = first_content(der)?;
     let (_, public) = der_values(fields).find(|(tag, _)| *tag == FIELD_1)?;
-    Some((
-        der_values(fields).nth(1)?.1,
-        first_content(public)?.get(1..)?,
-    ))
+    let (_, private) = der_values(fields).nth(1)?;
+    let (_unused_bits, point) = first_content(public)?.split_first()?;
+    Some((private, point))
 }
 
 /// Converts the content of a `SubjectPublicKeyInfo` into a JSON Web Key.
 fn key_info_to_jwk(info: &[u8]) -> Option<Value> {
-    // A bit string begins with the number of its unused bits.
-    let key = der_values(info).nth(1)?.1.get(1..)?;
+    let (_, bit_string) = der_values(info).nth(1)?;
+    let (_unused_bits, key) = bit_string.split_first()?;
     let curve_to_jwk = |name: &str| {
+        // The leading 4 marks an uncompressed point.
         let point = key.strip_prefix(&[4])?;
         let (x, y) = point.split_at(point.len() / 2);
         Some(json!({"kty": "EC", "crv": name, "x": base64url(x), "y": base64url(y)}))
@@ -94,6 +97,7 @@ fn first_content(der: &[u8]) -> Option<&[u8]> {
 /// Iterates over the tags and contents of consecutive DER values, up to the first malformed one.
 fn der_values(mut der: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
+        // 0x81 and 0x82 announce a length of one and of two bytes.
         let (tag, length, rest) = match der {
             [tag, length @ 0..=0x7f, rest @ ..] | [tag, 0x81, length, rest @ ..] => {
                 (*tag, usize::from(*length), rest)

@@ -1,7 +1,7 @@
 //! Signed JSON Web Tokens: their three parts, and their signatures. `ring` does the cryptography.
 //!
 //! Invariant: the caller names the algorithm. The header of a token never decides how a key is
-//! used.
+//! used, or an attacker could have a public key treated as an HMAC secret.
 //!
 //! Sources: RFC 7515, section 7.1; RFC 7518, section 3.
 
@@ -114,10 +114,10 @@ impl<'a, H: DeserializeOwned, C: DeserializeOwned> SignedToken<'a, H, C> {
                 .decode(part)
                 .map_err(|_| TokenError::Encoding)
         };
-        let parts = text
-            .rsplit_once('.')
-            .filter(|_| text.len() <= MAX_TOKEN_BYTES);
-        let (signed, signature) = parts.ok_or(TokenError::Structure)?;
+        if text.len() > MAX_TOKEN_BYTES {
+            return Err(TokenError::Structure);
+        }
+        let (signed, signature) = text.rsplit_once('.').ok_or(TokenError::Structure)?;
         let (header, claims) = signed.split_once('.').ok_or(TokenError::Structure)?;
 
         Ok(Self {
@@ -215,8 +215,8 @@ impl<'a> SignedToken<'a> {
     }
 }
 
-/// A secret that a cluster has made for its own tokens. The rules for the secrets of users do not
-/// apply.
+/// A secret that a cluster has made for its own tokens. It skips the checks that a user's secret
+/// must pass, such as the minimum length.
 #[derive(Debug, Clone)]
 pub struct Hs512Secret(hmac::Key);
 
@@ -307,7 +307,7 @@ fn secret_key(algorithm: &str, secret: &[u8]) -> Result<Option<hmac::Key>, Token
     if secret.len() < kind.digest_algorithm().output_len() {
         return Err(TokenError::ShortSecret);
     }
-    // Every client may know a public key, and could then sign with it.
+    // Refuse a public key as the secret, because any client may know it and could sign with it.
     if pem::public_key(&String::from_utf8_lossy(secret)).is_some() {
         return Err(TokenError::PublicSecret);
     }
@@ -334,11 +334,10 @@ fn sign_with_pair(algorithm: &str, key: &str, message: &[u8]) -> Result<Vec<u8>,
     };
 
     let sign_ecdsa = |kind: &'static EcdsaSigningAlgorithm| -> Result<Vec<u8>, TokenError> {
-        let pair = match pem::parse_ec_key_pair(&der).filter(|_| !is_pkcs8) {
-            Some((private, public)) => {
-                EcdsaKeyPair::from_private_key_and_public_key(kind, private, public, &random)
-            }
-            None => EcdsaKeyPair::from_pkcs8(kind, &der, &random),
+        let pair = if !is_pkcs8 && let Some((private, public)) = pem::parse_ec_key_pair(&der) {
+            EcdsaKeyPair::from_private_key_and_public_key(kind, private, public, &random)
+        } else {
+            EcdsaKeyPair::from_pkcs8(kind, &der, &random)
         };
         let pair = pair.map_err(|_| TokenError::UnreadableKey)?;
         let output = pair

@@ -1,9 +1,9 @@
 //! The directory in which a node records the actor instances and running handlers of its app.
 //!
-//! The next node of the same app process must find these records. That works if the user has
-//! specified a data directory. But nodes of one app may swap their default directories at a
-//! restart, and an ephemeral node gets a new one. For those, the directory is named after the app's
-//! address.
+//! If the node restarts while its app keeps running, it must find these records, or the app could
+//! end up with two instances of an actor. That works if the user has specified a data directory.
+//! But nodes of one app may swap their default directories at a restart, and an ephemeral node gets
+//! a new one. For those, the directory is named after the app's address.
 
 use std::fs::File;
 use std::io;
@@ -49,7 +49,7 @@ pub fn hold(choice: &DataDirChoice, config: &Config) -> io::Result<Option<HeldAp
     };
     let parent = match choice {
         DataDirChoice::Explicit(_) => return Ok(None),
-        // The state of its actors ends with the node.
+        // An ephemeral node that joins no cluster loses all actor state, so it needs no records.
         DataDirChoice::Ephemeral if config.join.is_empty() => return Ok(None),
         DataDirChoice::Ephemeral => discovery::make_user_directory().map_err(io::Error::other)?,
         DataDirChoice::Default { directory, .. }

@@ -6,8 +6,9 @@
 //! `supervisor`). It ends the whole group when the node is killed. When the supervisor has exited,
 //! the app is certainly gone.
 //!
-//! The app's output is inherited, or copied line by line: under the name `dapr` with Dapr's prefix,
-//! and for the apps of a run file also to log files.
+//! The app's output is inherited, or copied line by line: with Dapr's prefix if this program was
+//! started under the name `dapr`, and also to log files for the apps that `run -f` starts from a
+//! run file.
 //!
 //! The app's input is inherited unless it is a terminal. The kernel would stop a background process
 //! group that reads from a terminal.
@@ -33,7 +34,7 @@ use super::env::NODE_SECRETS;
 use super::listeners::BoundPorts;
 use super::supervisor;
 
-/// Prefix of each output line of the app under the name `dapr`.
+/// The prefix of each output line of the app, if this program was started under the name `dapr`.
 pub const DAPR_OUTPUT_PREFIX: &str = "== APP == ";
 /// Longer lines are copied in pieces of this size.
 const MAX_LINE: u64 = 64 << 10;
@@ -172,6 +173,7 @@ impl AppCommand {
             .arg(&self.program)
             .args(&self.args);
         self.set_environment(&mut command, env);
+        // 0 makes the supervisor the leader of a new process group.
         command.process_group(0);
 
         command.stdin(if io::stdin().is_terminal() {
@@ -224,12 +226,12 @@ impl AppCommand {
             command.env_remove(variable);
         }
         command.envs(env.iter().map(|(name, value)| (name, value)));
-        command.envs(
-            descriptors::inherited_limit().map(|files| (supervisor::OPEN_FILES, files.to_string())),
-        );
+        if let Some(files) = descriptors::inherited_limit() {
+            command.env(supervisor::OPEN_FILES, files.to_string());
+        }
 
-        // These variables are only for nodes. If `env` has `APP_VARIABLES`, the child is a node
-        // that `run -f` starts.
+        // Hide the variables that are only for nodes, unless the child is itself a node that
+        // `run -f` starts. `env` then has `APP_VARIABLES`.
         if !env.iter().any(|(name, _)| name == APP_VARIABLES) {
             for variable in NODE_SECRETS.into_iter().chain([APP_VARIABLES]) {
                 command.env_remove(variable);
@@ -324,7 +326,8 @@ impl AppGroup {
 
         if let Some(code) = exited {
             if SIGNAL_EXIT_CODES.contains(&code) {
-                // systemd and terminals signal the app and the node together.
+                // systemd and terminals signal the app and the node together, and the app may be
+                // faster. If the node's signal follows, the exit is part of a requested stop.
                 let node_stopping = async {
                     tokio::select! {
                         () = drained.cancelled() => {}
@@ -351,8 +354,10 @@ impl AppGroup {
     }
 
     fn signal(&self, signal: Signal) {
-        // An error means that the group has already ended.
-        let _ = self.group.map(|group| kill_process_group(group, signal));
+        if let Some(group) = self.group {
+            // An error means that the group has already ended.
+            let _ = kill_process_group(group, signal);
+        }
     }
 }
 
@@ -376,7 +381,9 @@ pub fn environment(config: &Config, ports: &BoundPorts) -> Vec<(String, String)>
         ("DAPR_API_TOKEN", &config.api_token),
         ("APP_API_TOKEN", &config.app_token),
     ] {
-        env.extend(token.clone().map(|token| (name, token)));
+        if let Some(token) = token {
+            env.push((name, token.clone()));
+        }
     }
 
     env.into_iter()
@@ -398,7 +405,7 @@ fn pump(from: File, lines: &LineOutput, token: TaskTrackerToken) -> io::Result<(
     let file = lines.file.as_ref().map(open).transpose()?;
 
     let copy = move || {
-        // The app has closed its side. The node notices the app's exit elsewhere.
+        // A read error only ends the copying. The node notices the app's exit elsewhere.
         let _ = pump_lines(
             BufReader::new(from),
             prefix.as_deref(),
@@ -430,7 +437,9 @@ fn pump_lines<W: Write>(
 
         // Drop the line if the file or the console cannot be written. If the node stopped reading,
         // the pipe would break, and the operating system would end the app at its next write.
-        let _ = file.as_mut().map(|file| file.write_all(&line));
+        if let Some(file) = &mut file {
+            let _ = file.write_all(&line);
+        }
 
         let Some(prefix) = prefix else { continue };
         let mut console = console();

@@ -1,9 +1,9 @@
 //! The ballast: a file without content that reserves disk space, and releases it when the disk is
 //! full.
 //!
-//! The reserve limits only the node itself, so another program can still fill the disk. But a node
-//! must write in order to start and to delete. It then shrinks the ballast automatically, and grows
-//! it again when there is free space.
+//! The node stops accepting writes when only a *reserve* of free space is left, but another program
+//! can still fill the disk. A node must write even to start and to delete data. It then shrinks the
+//! ballast automatically, and grows it again when there is free space.
 //!
 //! The ballast grows with the store, because a small store needs little space for a start or a
 //! compaction.
@@ -24,13 +24,13 @@ const BALLAST_FILE: &str = "emergency-ballast";
 /// The minimum size of the ballast, which is enough for the small files written at startup.
 const MIN_BYTES: u64 = 2 << 20;
 /// The loss of free space between two checks which shows that another program is filling the disk.
-/// That program would take the ballast's space, too.
+/// That program would take the ballast's space too, so it is not released then.
 const FILLING_THRESHOLD: u64 = 1 << 20;
 
 /// The measurements from which a running node sizes its ballast, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct BallastFacts {
-    /// The plan for the disk.
+    /// The sizes of the reserve and of the largest ballast for this disk.
     pub plan: DiskPlan,
     /// The current size of the ballast.
     pub held: u64,
@@ -52,12 +52,13 @@ impl BallastFacts {
             plan,
             held,
             store,
-            compaction_debt: debt,
+            compaction_debt,
             free,
             free_before,
         } = self;
 
-        if free < held && free_before.saturating_sub(free) < FILLING_THRESHOLD {
+        let is_still_filling = free_before.saturating_sub(free) >= FILLING_THRESHOLD;
+        if free < held && !is_still_filling {
             return held / 4;
         }
 
@@ -66,7 +67,7 @@ impl BallastFacts {
             .clamp(MIN_BYTES, plan.ballast());
         // Take all space above the reserve, so that the ballast is complete again before writes
         // resume.
-        let spare = free.saturating_sub(plan.reserve() + debt) / MIN_BYTES * MIN_BYTES;
+        let spare = free.saturating_sub(plan.reserve() + compaction_debt) / MIN_BYTES * MIN_BYTES;
         needed.clamp(held, held + spare)
     }
 }
@@ -101,7 +102,7 @@ pub fn resize(dir: &Path, bytes: u64) -> io::Result<()> {
     }
 
     rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
-    // ZFS reports success, and allocates nothing.
+    // Verify the result, because ZFS reports success without allocating anything.
     if allocated_bytes(dir) < bytes {
         Err(io::ErrorKind::Unsupported.into())
     } else {
@@ -113,6 +114,8 @@ pub fn resize(dir: &Path, bytes: u64) -> io::Result<()> {
 /// first write.
 pub(super) fn release_if_full(dir: &Path) {
     let held = allocated_bytes(dir);
+    // A running node may have shrunk the ballast to a quarter, so compare with its size before
+    // that.
     let is_full = |(free, size)| free < held.saturating_mul(4).min(DiskPlan::new(size).ballast());
     if free_and_total_bytes(dir).is_some_and(is_full)
         && let Err(error) = resize(dir, 0)

@@ -1,4 +1,5 @@
-//! Appends and verifies CRC-32C checksums on lines of text and on bytes.
+//! Appends and verifies CRC-32C checksums on lines of text and on bytes, so that a node notices
+//! damage to its small files outside the store. A *sealed* value is one with its checksum.
 
 use std::io;
 

@@ -7,9 +7,10 @@
 //! `<dir>/cluster`.
 //!
 //! If the user names a directory, the node uses that one or fails. Nodes without such a setting
-//! share one store (`shared_store`) and each have a directory for the data of their app. It is
-//! named like the node, or with `-2`, `-3` and so on if that directory is locked. So several nodes
-//! of one app on one machine find their own directories again if they start in the same order.
+//! share one store, the *shared store*, which one of their processes runs, and each have a
+//! directory for the data of their app. It is named like the node, or with `-2`, `-3` and so on if
+//! that directory is locked. So several nodes of one app on one machine find their own directories
+//! again if they start in the same order.
 //!
 //! [`check`] reports whether a directory could be used. It changes nothing, so it may run while a
 //! node uses the directory.
@@ -24,7 +25,8 @@
 //! - `callback-routes`: the routes that the app last declared.
 //! - `app-dir`: without `--data-dir`, the directory that has the previous three (`app_dir.rs`).
 //! - `past-events`: keeps listed problems across a restart.
-//! - `claimed-by`: the cluster for which the node has stopped.
+//! - `claimed-by`: an older cluster that lists a member at this node's address, which has made the
+//!   node stop.
 //! - `place`: what the node needs to join again without its store.
 
 mod cluster_file;
@@ -56,8 +58,9 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long to wait for a lock whose process drains.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Directories beside those of nodes. Names of nodes have no `@`.
+/// The directory of the shared store. It cannot collide with that of a node, whose name has no `@`.
 const SHARED_DIR: &str = "@shared";
+/// The parent of the directories of the nodes that use the shared store.
 const APPS_DIR: &str = "@apps";
 /// The subdirectory of the shared store that is the data directory of the node that runs it.
 pub const DATA: &str = "data";
@@ -169,12 +172,14 @@ impl HeldDataDir {
     /// Records in the lock file that the directory will soon be free, so that the next process
     /// waits for it. Errors are ignored: then that process fails or takes another directory.
     pub fn mark_draining(&self) {
-        // The next process tries the lock of the parent directory first, if that is locked, too.
-        let parent = self.path.parent().filter(|_| self.shared_lock.is_some());
-        parent
-            .into_iter()
-            .chain([self.path()])
-            .for_each(mark_draining);
+        // For the shared store, mark the parent directory too: the next process tries that lock
+        // first.
+        if self.shared_lock.is_some()
+            && let Some(parent) = self.path.parent()
+        {
+            mark_draining(parent);
+        }
+        mark_draining(self.path());
     }
 
     /// Whether the directory is removed when this is dropped.
@@ -188,7 +193,7 @@ impl HeldDataDir {
 /// names, or else that of the system.
 pub fn user_data_root(env: &ProcessEnv) -> PathBuf {
     let absolute = |path: &str| Some(PathBuf::from(path)).filter(|path| path.is_absolute());
-    // Users that a service manager or Debian has made for one service have these as their home.
+    // These paths mean "no home": service managers and Debian give them to service accounts.
     let home = || {
         env.get("HOME")
             .filter(|home| !["/", "/nonexistent"].contains(home))
@@ -264,8 +269,10 @@ pub fn hold(
             }
             hold_default(directory, name, cluster)
         }
-        DataDirChoice::Advertised { directory, name } => take_shared(directory, cluster)?
-            .map_or_else(|| hold_beside_shared(directory, name, cluster), Ok),
+        DataDirChoice::Advertised { directory, name } => match take_shared(directory, cluster)? {
+            Some(held) => Ok(held),
+            None => hold_beside_shared(directory, name, cluster),
+        },
         DataDirChoice::Shared { directory, name } => hold_beside_shared(directory, name, cluster),
         DataDirChoice::Ephemeral => {
             let directory = discovery::temp_dir();

@@ -17,6 +17,9 @@
 //! Other machines and other users are deliberately not covered, and a directory that belongs to
 //! another user is refused. Only root's commands also find the nodes that systemd runs
 //! (`services`).
+//!
+//! `directory` reads and writes the files, `entry` is their content, `forming` is the lock, and
+//! `peer_filter` decides which nodes may join each other.
 
 mod api_address;
 mod directory;
@@ -130,7 +133,7 @@ impl LocalNodes {
     ///
     /// # Errors
     ///
-    /// If another process still forms it, or the directory cannot be written.
+    /// If another process is still forming the cluster, or the directory cannot be written.
     pub async fn lock_forming(&self, timeout: Duration) -> Result<FormingGuard, Error> {
         forming::acquire(self.directory.path(), timeout).await
     }

@@ -1,7 +1,8 @@
-//! Detects when the disk of a data directory is nearly full. On a full disk the node could only
-//! stop.
+//! Detects when the disk of a data directory is nearly full, so that the node can refuse new data
+//! in time. On a completely full disk it could only stop.
 //!
-//! The limits follow from the reserve of the disk ([`DiskPlan::reserve`]):
+//! The limits follow from the *reserve*, the space that the node keeps free for its own work
+//! ([`DiskPlan::reserve`]). The *headroom* is the free space above it.
 //!
 //! | free | the disk is | what follows |
 //! |---|---|---|
@@ -10,8 +11,9 @@
 //!
 //! Space that overdue compactions and unapplied entries will need does not count as free.
 //!
-//! Topics stop earlier ([`TopicPressure`]), so that state and actors keep working. Their retained
-//! events are evicted before that ([`DiskMonitor::should_evict_events`]).
+//! Pub/sub topics refuse events earlier ([`TopicPressure`]), so that state and actors keep working.
+//! Before that, *retained* events, which are kept although they have been delivered, are evicted
+//! ([`DiskMonitor::should_evict_events`]).
 
 use callboard_base::clock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +61,7 @@ struct DiskSpace {
     reserve: u64,
 }
 
-/// The groups that this node leads, and that the disks of other nodes limit.
+/// The Raft groups that this node leads, and that the disks of other nodes limit.
 #[derive(Debug, Default)]
 pub struct LimitedGroups {
     /// The groups in which most replicas are out of space.
@@ -187,7 +189,8 @@ impl DiskMonitor {
     /// They leave half of the reserve free, because a flush and a compaction may run concurrently.
     /// They can use all the rest at once, so this checks the disk of `dir` again.
     pub fn space_for_snapshots(&self, dir: &Path) -> Option<u64> {
-        let (space, (free, _)) = (*self.0.space.read()).zip(free_and_total_bytes(dir))?;
+        let space = (*self.0.space.read())?;
+        let (free, _size) = free_and_total_bytes(dir)?;
         Some(free.min(space.free).saturating_sub(space.reserve / 2))
     }
 
@@ -287,8 +290,8 @@ impl DiskMonitor {
         let reserve = DiskPlan::new(size).reserve();
         *self.0.space.write() = Some(DiskSpace { free, reserve });
 
-        // A state ends only when there is clearly more space. Otherwise, partitions would move back
-        // and forth.
+        // A flag is cleared only when there is clearly more space, or partitions would move back
+        // and forth. The closure returns the flag's new value if it has changed.
         let update_flag = |state: &AtomicBool, set_below: u64, clear_at: u64| {
             let limit = if state.load(Ordering::Relaxed) {
                 clear_at
@@ -296,7 +299,8 @@ impl DiskMonitor {
                 set_below
             };
             let is_below = free < limit;
-            (state.swap(is_below, Ordering::Relaxed) != is_below).then_some(is_below)
+            let was_below = state.swap(is_below, Ordering::Relaxed);
+            (was_below != is_below).then_some(is_below)
         };
 
         let dir = dir.display();

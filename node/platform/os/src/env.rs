@@ -1,5 +1,5 @@
-//! The process environment as a value. So tests can use another environment without changing the
-//! process.
+//! The process environment as a value, so that tests can supply their own without changing the
+//! process. Also lists the variables that are secrets of the node.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -22,7 +22,8 @@ pub fn protect_bucket_variables(names: &[String]) {
     BUCKET_VARIABLES.get_or_init(|| names.to_vec());
 }
 
-/// Whether no resource and no Configuration may read this variable.
+/// Whether this variable is a secret of the node, which Dapr resources and the Configuration must
+/// not read.
 pub fn is_node_secret(name: &str) -> bool {
     NODE_SECRETS.contains(&name)
         || BUCKET_VARIABLES

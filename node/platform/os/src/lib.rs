@@ -1,14 +1,25 @@
 //! What the node needs from the operating system: its data directory, its ports, the app's process,
 //! the other nodes of this machine, and which other process uses a port or a directory.
 //!
+//! | subject | modules |
+//! |---|---|
+//! | directories and their locks | `data_dir`, `app_dir`, `dir_lock`, `private_dir`, `temporary_data` |
+//! | files | `small_files`, `checksum`, `own_files` |
+//! | running out of disk or memory | `disk_space`, `ballast`, `memory_pressure` |
+//! | ports | `listeners`, `port_holder` |
+//! | the app's process | `app_process`, `supervisor` |
+//! | this process | `env`, `signals`, `program_name`, `shell` |
+//! | the other nodes of this machine | `discovery` |
+//!
 //! # Guarantees
 //!
-//! - No binding, secret store or environment reaches a file of a node; a gateway writes no token of
-//!   operators (`own_files.rs`; `node/cluster/server/src/operators.rs`).
-//! - An ephemeral node and a cluster that keeps data meet only by `--join` or `--cluster`
-//!   (`discovery/peer_filter.rs`).
-//! - Root's commands trust only services that root has installed, and read only their own files
-//!   (`discovery/services.rs`).
+//! - No binding, secret store or environment gives an app access to a node's own files, and a
+//!   gateway never writes an operator token to disk (`own_files.rs`;
+//!   `node/cluster/server/src/operators.rs`).
+//! - An ephemeral node, whose data is removed at exit, and a cluster that keeps its data find each
+//!   other only through `--join` or `--cluster` (`discovery/peer_filter.rs`).
+//! - Commands run by root trust only the systemd services that root has installed, and read only
+//!   the files that those services own (`discovery/services.rs`).
 
 pub mod app_dir;
 pub mod app_process;

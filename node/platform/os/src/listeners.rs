@@ -101,7 +101,7 @@ pub struct PeerListeners {
 
 impl BoundListeners {
     /// Where the node serves an API: every listener but those of the ingress and the app's
-    /// endpoint, which are published.
+    /// endpoint, which are meant for untrusted clients.
     pub fn api_addresses(&self) -> Vec<SocketAddr> {
         let apis = [
             &self.http,
@@ -170,7 +170,7 @@ pub enum Error {
         /// The process that uses it, if it can be found.
         by: String,
     },
-    /// The system refuses for another reason, for example a port that needs privileges.
+    /// The system refuses for a different reason, for example a port that needs privileges.
     #[error("--{flag} {port}: cannot listen on {address}: {source}")]
     Refused {
         /// The flag of the port, without dashes in front.
@@ -289,7 +289,8 @@ impl ListenSpec {
         let mut sockets = BoundSockets::default();
         let mut addresses = self.addresses.clone();
         if self.with_gossip {
-            // Gossip uses the first address of each family, and other machines must reach it.
+            // Put loopback addresses last: gossip uses the first address of each family, and other
+            // machines must reach it.
             addresses.sort_by_key(IpAddr::is_loopback);
         }
 
@@ -444,14 +445,15 @@ pub fn bind(config: &Config) -> Result<BoundListeners, Error> {
 fn listen_specs(config: &Config) -> [Option<ListenSpec>; 12] {
     let spec = |flag, port: Option<PortChoice>, purpose| {
         let addresses = config.listen_addresses(purpose);
-        let gossips = purpose == PortPurpose::Peer;
-        port.filter(|_| !addresses.is_empty())
-            .map(|port| ListenSpec {
-                flag,
-                port,
-                addresses,
-                with_gossip: gossips,
-            })
+        if addresses.is_empty() {
+            return None;
+        }
+        Some(ListenSpec {
+            flag,
+            port: port?,
+            addresses,
+            with_gossip: purpose == PortPurpose::Peer,
+        })
     };
     let app_port = config.registry.app_port.unwrap_or(PortChoice::preferred(0));
 

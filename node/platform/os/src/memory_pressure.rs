@@ -1,4 +1,5 @@
 //! Detects that the machine, or the container or systemd unit of this process, is short of memory.
+//! The node then deactivates long-idle actors as it activates new ones.
 
 use callboard_base::clock;
 use std::path::{Path, PathBuf};
@@ -43,7 +44,8 @@ impl MemoryMonitor {
     }
 
     fn record(&self, is_short: bool) {
-        if !self.0.swap(is_short, Ordering::Relaxed) && is_short {
+        let was_short = self.0.swap(is_short, Ordering::Relaxed);
+        if is_short && !was_short {
             tracing::warn!("memory is short: each new actor ends others that have rested for long");
         }
     }
@@ -79,7 +81,7 @@ fn is_short(root: &Path) -> bool {
     let groups = control_groups(root).into_iter().filter_map(|group| {
         let limit = read_number(&group, "memory.max")?;
         let used = read_number(&group, "memory.current")?;
-        // The kernel can free its file cache.
+        // Count the inactive file cache as free, because the kernel can reclaim it.
         let cached = parse_field(&read(&group, "memory.stat"), "inactive_file").unwrap_or_default();
         Some((limit.saturating_sub(used.saturating_sub(cached)), limit))
     });

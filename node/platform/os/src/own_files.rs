@@ -1,10 +1,11 @@
-//! The files that belong to nodes. No binding, secret store or environment of the ingress reaches
-//! them.
+//! Protects the files that belong to nodes. File bindings, secret stores and the environment file
+//! of the ingress name arbitrary paths, through which an app could otherwise read the node's keys
+//! or replace its settings.
 //!
 //! | kind | what | protected from |
 //! |---|---|---|
-//! | secret | the data directory of any node, keys, backups and their credentials, `/proc` | all of them |
-//! | setting | resource files, Configurations, bundles, certificates, the program | file bindings, which could replace them |
+//! | secret | the data directory of any node, keys, backups and their credentials, `/proc` | all three |
+//! | setting | resource files, Configurations, bundles of API proxies, certificates, the program | file bindings, which could replace them |
 //!
 //! A path is judged after its symbolic links are resolved. Files are also compared by device and
 //! inode, so a second mount of a directory does not bypass the check. Nothing is cached, because
@@ -115,7 +116,8 @@ impl OwnFiles {
 
     /// Resolves the files that a file binding may not use at this moment.
     pub fn protected_from_bindings(&self) -> ProtectedFiles {
-        // A resource file may be a link to another directory.
+        // Protect each resource file as well as its directory, because it may be a link to a file
+        // elsewhere.
         let entries = self
             .resource_directories
             .iter()
@@ -181,7 +183,8 @@ impl ProtectedFiles {
     /// As [`Self::check`], or the system does not report the path.
     pub fn check_open(&self, file: impl AsFd) -> io::Result<PathBuf> {
         let path = std::fs::read_link(format!("{PROC_DIR}/self/fd/{}", file.as_fd().as_raw_fd()))?;
-        self.check(&path).map(|()| path)
+        self.check(&path)?;
+        Ok(path)
     }
 
     /// Checks a path whose entry will be replaced or deleted.

@@ -29,11 +29,22 @@ pub enum PortTransport {
 }
 
 impl PortTransport {
-    /// The kernel's tables, and the state of a socket that accepts traffic from any sender.
-    const fn tables(self) -> ([&'static str; 2], &'static str) {
+    /// Reads the kernel's socket tables for IPv4 and IPv6, skipping one that is unreadable.
+    fn read_tables(self) -> impl Iterator<Item = String> {
+        let paths = match self {
+            PortTransport::Tcp => ["/proc/net/tcp", "/proc/net/tcp6"],
+            PortTransport::Udp => ["/proc/net/udp", "/proc/net/udp6"],
+        };
+        paths
+            .into_iter()
+            .filter_map(|path| fs::read_to_string(path).ok())
+    }
+
+    /// The state in these tables of a socket that accepts traffic from any sender.
+    const fn listening_state(self) -> &'static str {
         match self {
-            PortTransport::Tcp => (["/proc/net/tcp", "/proc/net/tcp6"], "0A"),
-            PortTransport::Udp => (["/proc/net/udp", "/proc/net/udp6"], "07"),
+            PortTransport::Tcp => "0A",
+            PortTransport::Udp => "07",
         }
     }
 }
@@ -51,6 +62,14 @@ impl fmt::Display for PortTransport {
 const MAX_COMMAND_CHARS: usize = 120;
 /// The unit of times in `/proc`, in milliseconds: `USER_HZ` is 100 on x86-64 and arm64.
 const TICK_MS: u64 = 10;
+/// How many times a connection is looked up. The kernel may leave a row out of its table while
+/// other sockets come and go.
+const LOOKUP_ATTEMPTS: usize = 3;
+
+// Indexes into the result of `stat`.
+const STAT_PARENT: usize = 1;
+const STAT_GROUP: usize = 2;
+const STAT_START_TICKS: usize = 19;
 
 /// A process with its pid and command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,15 +109,13 @@ pub fn listener_started(address: SocketAddr) -> Option<Duration> {
 /// Lists the processes that use the port. The workers of a server may share a socket, or each have
 /// one.
 fn holders(transport: PortTransport, ip: IpAddr, port: u16) -> impl Iterator<Item = u32> {
-    let (tables, open) = transport.tables();
     let is_conflicting = |row: &SocketRow<'_>| {
-        row.state == open && row.local.port() == port && conflicts(row.local.ip(), ip)
+        row.state == transport.listening_state()
+            && row.local.port() == port
+            && conflicts(row.local.ip(), ip)
     };
 
-    let tables: Vec<_> = tables
-        .into_iter()
-        .filter_map(|table| fs::read_to_string(table).ok())
-        .collect();
+    let tables: Vec<_> = transport.read_tables().collect();
     let rows = tables
         .iter()
         .flat_map(|table| table.lines().skip(1))
@@ -116,16 +133,11 @@ fn holders(transport: PortTransport, ip: IpAddr, port: u16) -> impl Iterator<Ite
 /// Whether a connection that was accepted at `local` comes from another user of this machine. That
 /// is assumed if it comes from this machine, and the kernel does not say that it is this user's.
 pub fn is_from_other_user(local: SocketAddr, remote: SocketAddr) -> bool {
-    // A closed socket has no inode, and the kernel shows it as root's.
+    // Ignore closed sockets, which have no inode, because the kernel shows them as root's.
     let is_client_socket =
         |row: &SocketRow<'_>| row.local == remote && row.remote == local && row.inode != 0;
-    let user = || {
-        let mut tables = PortTransport::Tcp
-            .tables()
-            .0
-            .into_iter()
-            .filter_map(|table| fs::read_to_string(table).ok());
-        tables.find_map(|table| {
+    let find_client_user = || {
+        PortTransport::Tcp.read_tables().find_map(|table| {
             table
                 .lines()
                 .skip(1)
@@ -135,31 +147,26 @@ pub fn is_from_other_user(local: SocketAddr, remote: SocketAddr) -> bool {
         })
     };
 
-    // The kernel may leave a row out while other sockets come and go.
-    (local.ip().is_loopback() || is_local_address(remote.ip()))
-        && (0..3).find_map(|_| user()) != Some(geteuid().as_raw())
+    let is_local = local.ip().is_loopback() || is_local_address(remote.ip());
+    is_local && (0..LOOKUP_ATTEMPTS).find_map(|_| find_client_user()) != Some(geteuid().as_raw())
 }
 
 /// The addresses on which the processes of a group listen for TCP connections.
 pub fn listening_addresses(group: i32) -> BTreeSet<SocketAddr> {
-    let (tables, open) = PortTransport::Tcp.tables();
-    let tables: Vec<_> = tables
-        .into_iter()
-        .filter_map(|table| fs::read_to_string(table).ok())
-        .collect();
-    let sockets: Vec<_> = tables
+    let tables: Vec<_> = PortTransport::Tcp.read_tables().collect();
+    let listening = tables
         .iter()
         .flat_map(|table| table.lines().skip(1))
         .filter_map(SocketRow::parse)
-        .collect();
-    let open: Vec<_> = sockets.iter().filter(|row| row.state == open).collect();
+        .filter(|row| row.state == PortTransport::Tcp.listening_state());
 
-    let members = processes()
-        .filter(|pid| stat(*pid).is_some_and(|fields| fields.get(2) == Some(&group.to_string())));
+    let members = processes().filter(|pid| {
+        stat(*pid).is_some_and(|fields| fields.get(STAT_GROUP) == Some(&group.to_string()))
+    });
     let held: BTreeSet<PathBuf> = members.flat_map(descriptors).collect();
     let is_held =
-        |row: &&&SocketRow<'_>| held.contains(Path::new(&format!("socket:[{}]", row.inode)));
-    open.iter().filter(is_held).map(|row| row.local).collect()
+        |row: &SocketRow<'_>| held.contains(Path::new(&format!("socket:[{}]", row.inode)));
+    listening.filter(is_held).map(|row| row.local).collect()
 }
 
 /// The shortened command line of `pid`. Empty if the process has ended.
@@ -196,7 +203,7 @@ pub fn start_ticks(pid: u32) -> Option<u64> {
     if has_ended(&fields) {
         None
     } else {
-        fields.get(19)?.parse().ok()
+        fields.get(STAT_START_TICKS)?.parse().ok()
     }
 }
 
@@ -214,7 +221,8 @@ pub(crate) fn others_in_group() -> Vec<Pid> {
     let own_pid = getpid();
     let group = getpgrp().as_raw_nonzero().to_string();
     let is_in_group = |pid: &u32| {
-        stat(*pid).is_some_and(|fields| !has_ended(&fields) && fields.get(2) == Some(&group))
+        stat(*pid)
+            .is_some_and(|fields| !has_ended(&fields) && fields.get(STAT_GROUP) == Some(&group))
     };
     let pids = processes()
         .filter(is_in_group)
@@ -231,7 +239,7 @@ fn has_ended(fields: &[String]) -> bool {
 
 /// The pid of a process's parent. `None` if there is no such process.
 pub fn parent(pid: u32) -> Option<u32> {
-    stat(pid).and_then(|fields| fields.get(1)?.parse().ok())
+    stat(pid).and_then(|fields| fields.get(STAT_PARENT)?.parse().ok())
 }
 
 /// The pids of the direct children of a process.
@@ -239,8 +247,7 @@ pub fn children(pid: u32) -> impl Iterator<Item = u32> {
     processes().filter(move |other| parent(*other) == Some(pid))
 }
 
-/// The fields of `/proc/<pid>/stat`, beginning with the state (field 3). Index 1 is the parent,
-/// index 2 the process group and index 19 the start time.
+/// Reads the fields of `/proc/<pid>/stat`, beginning with the state (field 3).
 fn stat(pid: u32) -> Option<Vec<String>> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The second field is the name in parentheses, which may contain any character.

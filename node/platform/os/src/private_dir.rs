@@ -12,8 +12,9 @@ use std::path::Path;
 /// The directory cannot be made, or it belongs to another user.
 pub fn create(path: &Path) -> std::io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
-    match std::fs::metadata(path)?.permissions().mode() & 0o077 {
-        0 => Ok(()),
-        _ => std::fs::set_permissions(path, Permissions::from_mode(0o700)),
+    let is_open_to_others = std::fs::metadata(path)?.permissions().mode() & 0o077 != 0;
+    if is_open_to_others {
+        std::fs::set_permissions(path, Permissions::from_mode(0o700))?;
     }
+    Ok(())
 }

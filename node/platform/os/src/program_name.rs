@@ -1,4 +1,5 @@
-//! Detects under which of its three names the binary was called.
+//! Detects under which of its three names the binary was called. Under the names `dapr` and
+//! `daprd`, it stands in for those programs of Dapr.
 
 use std::ffi::OsStr;
 use std::path::Path;

@@ -45,9 +45,8 @@ pub fn watch(shutdown: &ShutdownSignal) -> io::Result<JoinSet<()>> {
     watch_node(shutdown, ProgramName::Callboard, Arc::default())
 }
 
-/// Keeps SIGHUP from ending the process until [`watch_node`] is called. A node reads its files
-/// later than that, so this does nothing else. If there is a window, the signal still ends the
-/// process.
+/// Keeps SIGHUP from ending the process until [`watch_node`] is called. No reload is lost, because
+/// the node reads its files only later. In a terminal window, the signal still ends the process.
 ///
 /// # Errors
 ///
@@ -121,8 +120,8 @@ impl SignalWatch {
 async fn relay(mut signals: SignalWatch, shutdown: &ShutdownSignal) {
     let mut signal = signals.next().await;
     // The first signal does not cut off a drain that has begun for another reason: Kubernetes sends
-    // it right after a `preStop` command such as `callboard leave`. But a node that is about to
-    // start again must not outlive it.
+    // it right after a `preStop` command such as `callboard leave`. But if the node is draining in
+    // order to restart, the first signal ends it at once, or it would keep running.
     if !shutdown.is_restart() {
         tracing::info!(signal, "the node drains; a second signal ends it at once");
         shutdown.graceful.cancel();

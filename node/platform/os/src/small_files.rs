@@ -63,6 +63,9 @@ fn write_with_mode(mode: u32, path: &Path, content: &[u8]) -> std::io::Result<()
     file.sync_all()?;
 
     std::fs::rename(&temp_path, path)?;
-    path.parent()
-        .map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+    if let Some(directory) = path.parent() {
+        // Make the rename durable.
+        File::open(directory)?.sync_all()?;
+    }
+    Ok(())
 }

@@ -142,8 +142,9 @@ fn supervise(
 
     loop {
         if let Ok(Some(status)) = child.try_wait() {
-            // A wrapper such as `npm run` ends before its program. A second signal would disturb
-            // the program's shutdown.
+            // A wrapper such as `npm run` may exit before the program that it has started. Signal
+            // the rest of the group only if it has had no SIGTERM yet, because a second one would
+            // disturb that program's shutdown.
             if !got_sigterm.load(Ordering::SeqCst) {
                 let _ = kill_current_process_group(Signal::TERM);
             }
@@ -162,7 +163,8 @@ fn supervise(
             .into_iter()
             .flatten()
             .collect();
-        let timeout = if fds.len() == 2 {
+        let has_both_pidfds = fds.len() == 2;
+        let timeout = if has_both_pidfds {
             None
         } else {
             Some(POLL_INTERVAL)
@@ -171,8 +173,8 @@ fn supervise(
     }
 }
 
-/// Kills the processes that are still in the group after `grace`. This process must survive to
-/// return the app's exit code.
+/// Kills the processes that are still in the group after `grace`. They are killed one by one,
+/// because this process is in the group too, and must survive to return the app's exit code.
 fn kill_left_behind(grace: Duration) {
     let grace_checks =
         u32::try_from(grace.as_millis() / GROUP_CHECK_INTERVAL.as_millis()).unwrap_or(u32::MAX);

@@ -14,8 +14,8 @@
 //! that it lists; for one that speaks gRPC, names are exact and there are no verbs.
 //!
 //! Unlike in Dapr, an operation that denies counts for all verbs if it lists none, and for its
-//! verbs in any case. One that denies `GET` denies `HEAD`, too, unless `HEAD` has an action of its
-//! own.
+//! verbs in any letter case. One that denies `GET` denies `HEAD`, too, unless `HEAD` has an action
+//! of its own.
 //!
 //! The format is that of Dapr's manual, "How-To: Apply access control list configuration for
 //! service invocation".
@@ -315,9 +315,9 @@ impl AppPolicy {
 
             let mut verbs = operation.http_verb.clone().unwrap_or_default();
             if action == AccessAction::Deny {
-                verbs
-                    .iter_mut()
-                    .for_each(|verb| verb.make_ascii_uppercase());
+                for verb in &mut verbs {
+                    verb.make_ascii_uppercase();
+                }
                 if verbs.is_empty() {
                     verbs.push("*".to_owned());
                 }
@@ -343,11 +343,11 @@ impl AppPolicy {
                 let segments: Vec<&str> = path.split('/').collect();
                 let verbs = &find_rule(&self.operations, &segments, LetterCase::Folded)?.verbs;
 
-                // Some apps read `post` as `POST`.
+                // A denial applies in any letter case, because some apps read `post` as `POST`.
                 let denied = verbs
                     .get(&verb.to_ascii_uppercase())
                     .filter(|action| **action == AccessAction::Deny);
-                // Apps run the handler of `GET` for `HEAD`.
+                // A denial of `GET` extends to `HEAD`, because apps run the same handler for both.
                 let denied_as_get = verbs
                     .get("GET")
                     .filter(|action| verb == "HEAD" && **action == AccessAction::Deny);
@@ -412,8 +412,8 @@ fn find_rule<'a>(
 ) -> Option<&'a AccessRule> {
     let (name, rest) = segments.split_first()?;
     let is_last = rest.is_empty();
-    // An operation further down may fit if this one does not: `/orders/new` beside
-    // `/orders/*/items`.
+    // Try every matching node, because the first may lead to no rule: `/orders/new` may stand
+    // beside `/orders/*/items`.
     nodes
         .iter()
         .filter(|node| node.matches(name, is_last, case))

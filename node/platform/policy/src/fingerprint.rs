@@ -6,7 +6,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use ring::digest::{Context, SHA256};
 
 /// Computes SHA-256 over the length (u64, big-endian) and the bytes of each part, in base64url: 43
-/// characters. A caller chooses the parts, so the hash must resist collisions.
+/// characters. An untrusted client may choose the parts, so the hash must resist collisions.
 pub fn fingerprint<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
     let mut context = Context::new(&SHA256);
     for part in parts {

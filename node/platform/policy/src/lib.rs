@@ -15,8 +15,8 @@
 //!
 //! - An app of another node calls only what the access list allows (`access.rs`, checked in
 //!   `node/blocks/invoke/src/local.rs`).
-//! - A rule about a path holds for every reading of that path; an id from outside has only one
-//!   (`path_readings.rs`).
+//! - A rule about a path holds for every way in which a server may read that path. An actor id from
+//!   an untrusted source must have only one such reading (`path_readings.rs`).
 
 pub mod access;
 pub mod fingerprint;

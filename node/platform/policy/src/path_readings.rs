@@ -1,4 +1,5 @@
-//! The ways in which a server may read a path. Every rule that decides by a path uses this module.
+//! The ways in which a server may read a path (its *readings*). Every rule that decides by a path
+//! uses this module.
 //!
 //! A rule sees `/admin%2Fusers` as one segment. The server behind it may see `/admin/users`, and
 //! then the rule for `/admin` has not run. Servers differ:
@@ -17,7 +18,7 @@
 //!
 //! Express and ASP.NET also ignore the case of letters, and a slash at the end. These are not
 //! further readings of the path, because they change how a rule is read, too. A rule that guards a
-//! path compares both sides [`fold_case`].
+//! path compares both sides after [`fold_case`].
 //!
 //! Source: RFC 3986, sections 3.3 and 7.3; CWE-436, "Interpretation Conflict".
 

@@ -8,11 +8,12 @@
 //!   ejection  which of several servers get no calls for a time
 //! ```
 //!
-//! This file decides which policies apply to which target. All resources share one set of policy
-//! names, and the last definition of a name counts. A target that a resource names has the policies
-//! named there, and no others. Every other target has the default policies, the more specific name
-//! first: `DefaultAppRetryPolicy`, then `DefaultRetryPolicy`. The format and these names are those
-//! of Dapr's reference, "Resiliency spec".
+//! This file decides which policies apply to which target: an app, an actor type or a component.
+//! All Resiliency resources share one set of policy names, and the last definition of a name
+//! counts. A target that a resource names has the policies named there, and no others. Every other
+//! target has the default policies, the more specific name first: `DefaultAppRetryPolicy`, then
+//! `DefaultRetryPolicy`. The format and these names are those of Dapr's reference, "Resiliency
+//! spec".
 
 pub mod breaker;
 pub mod ejection;
@@ -26,9 +27,9 @@ use breaker::BreakerSettings;
 use retry::RetryPolicy;
 use spec::{BreakerScope, ResiliencyResource, TargetPolicies};
 
-/// How many breakers are kept if a resource does not specify it: one per method of an app, one per
-/// actor of an actor type.
+/// The default limit on the circuit breakers of an app, which has one for each method.
 const DEFAULT_APP_BREAKERS: usize = 100;
+/// The default limit on the circuit breakers of an actor type, which has one for each actor.
 const DEFAULT_ACTOR_BREAKERS: usize = 5_000;
 
 /// The name of the policy for looking up an app that has no node. A resource may replace it, but
@@ -237,6 +238,8 @@ impl ResiliencyPolicies {
 }
 
 impl ResiliencyResource {
+    /// Builds the rules of apps or actors. `level` is their part in the name of a default policy,
+    /// such as `App` in `DefaultAppRetryPolicy`, and `kind` is the prefix of their labels.
     fn rules(
         &self,
         level: &str,
@@ -270,7 +273,8 @@ impl ResiliencyResource {
             )
         };
 
-        let named = self.named_rules("component", targets, 1, missing);
+        let max_breakers = 1;
+        let named = self.named_rules("component", targets, max_breakers, missing);
         ComponentRules {
             named,
             pubsubs: default_for("Pubsub", "pubsub"),
@@ -286,7 +290,8 @@ impl ResiliencyResource {
         max_breakers: usize,
         missing: &mut Vec<String>,
     ) -> BTreeMap<String, ResiliencyRule> {
-        let named = targets.iter().map(|(name, target)| {
+        let mut named = BTreeMap::new();
+        for (name, target) in targets {
             let undefined = [
                 target
                     .timeout
@@ -303,12 +308,10 @@ impl ResiliencyResource {
             ];
             missing.extend(undefined.into_iter().flatten().cloned());
 
-            (
-                name.clone(),
-                self.rule(format!("{kind}_{name}"), target, max_breakers),
-            )
-        });
-        named.collect()
+            let rule = self.rule(format!("{kind}_{name}"), target, max_breakers);
+            named.insert(name.clone(), rule);
+        }
+        named
     }
 
     /// The rule of the targets that no resource names. The most specific of the `levels` comes

@@ -1,5 +1,5 @@
-//! The verbs that a server may read in a request. Every rule that decides by a verb uses this
-//! module.
+//! The HTTP methods (verbs) that a server may read in a request. Every rule that decides by a verb
+//! checks all of them, or a `POST` with `_method=DELETE` could evade a rule against `DELETE`.
 //!
 //! | a server may | examples |
 //! |---|---|
@@ -10,15 +10,15 @@
 //! Nearly all servers also run the handler of `GET` for `HEAD` (RFC 9110, section 9.3.2). Honest
 //! clients rely on that, so rules treat it separately, and do not refuse it.
 //!
-//! *Deliberately absent:* `_method` in multipart and JSON bodies. Uploads stream, and no rule sees
-//! them.
+//! `_method` in multipart and JSON bodies is deliberately not covered, because uploads stream
+//! through the node and no rule sees them.
 
 use std::collections::BTreeSet;
 
 use super::path_readings::decode_fully;
 
 /// The maximum number of other verbs in a request. A rule refuses more, so that a client cannot
-/// multiply its work.
+/// multiply the work of checking.
 pub const MAX_OTHER_VERBS: usize = 2;
 
 /// The maximum number of verbs read from one parameter. A form may be megabytes long.

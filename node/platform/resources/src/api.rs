@@ -1,4 +1,4 @@
-//! Which parts of the API a Configuration allows. Pure code.
+//! Decides which parts of the Dapr API the app may use, from `spec.api` of a Configuration.
 //!
 //! The endpoints are in groups (`invoke`, `actors`, `metadata`...), each with a version. A denied
 //! group is not available. If any group is allowed for a protocol, all other groups are not
@@ -107,7 +107,8 @@ impl ApiRule {
 impl ApiRules {
     /// Rules that offer no group over any protocol.
     pub fn deny_all() -> Self {
-        // No group has an empty name.
+        // Allowing any group denies all others, and no group has the empty name that these rules
+        // allow.
         let allow_nothing = |protocol: &str| ApiRule {
             protocol: protocol.to_owned(),
             ..ApiRule::default()

@@ -156,7 +156,8 @@ impl UnusedSettings {
             .0
             .iter()
             .position(|(key, _)| key.eq_ignore_ascii_case(name))?;
-        Some(self.0.remove(index).1).filter(|text| !text.trim().is_empty())
+        let (_name, text) = self.0.remove(index);
+        (!text.trim().is_empty()).then_some(text)
     }
 
     fn require(&mut self, name: &str) -> Result<String, String> {
@@ -183,7 +184,8 @@ impl BindingComponent {
                 Some(reference) => secrets.require(secret_store.as_deref(), reference, env)?,
                 None => item.value.text(env)?.unwrap_or_default(),
             };
-            // Otherwise the binding would trust the public authorities in place of its own.
+            // Refuse a TLS setting that is misspelled, or whose variable is empty. If it were
+            // ignored, the binding would trust the public authorities in place of its own.
             if let Some(intended) = TLS_SETTINGS
                 .iter()
                 .find(|intended| resembles(&item.name, intended))
@@ -194,7 +196,9 @@ impl BindingComponent {
                 {
                     return Err(format!("{} has no effect: write {intended}", item.name).into());
                 }
-                if let Some(variable) = item.value.variable().filter(|_| text.trim().is_empty()) {
+                if text.trim().is_empty()
+                    && let Some(variable) = item.value.variable()
+                {
                     return Err(format!("{}: {variable} has no text", item.name).into());
                 }
             }
@@ -224,8 +228,9 @@ impl BindingComponent {
             kind => return Err(format!("components of type {kind} are not supported").into()),
         };
 
-        if !settings.0.is_empty() {
-            let unused: Vec<_> = settings.0.iter().map(|(name, _)| name.as_str()).collect();
+        let UnusedSettings(unused) = &settings;
+        if !unused.is_empty() {
+            let unused: Vec<_> = unused.iter().map(|(name, _)| name.as_str()).collect();
             tracing::warn!(
                 name,
                 "these settings of the binding have no effect: {}",
@@ -278,7 +283,10 @@ fn parse_cron(
     settings: &mut UnusedSettings,
 ) -> Result<CronBinding, String> {
     let schedule = settings.require("schedule")?.replace("@midnight", "@daily");
-    JobSchedule::new("", &schedule, None, "", clock::wall()).map_err(|error| error.to_string())?;
+    // Validate the schedule by building a job that has nothing else.
+    let (due_time, repeats, ttl) = ("", None, "");
+    JobSchedule::new(due_time, &schedule, repeats, ttl, clock::wall())
+        .map_err(|error| error.to_string())?;
 
     let job = job::cron_binding_job_name(name, crc32c::crc32c(schedule.as_bytes()));
     names::check_reminder_name(&job)
@@ -443,7 +451,7 @@ fn client_tls(
     Ok(tls)
 }
 
-/// Creates a sensitive header value, which does not follow a redirect to another host.
+/// Creates a sensitive header value, which is not sent on after a redirect to a different host.
 fn secret_header(text: &str) -> Result<HeaderValue, String> {
     let mut value = HeaderValue::try_from(text)
         .map_err(|_| "securityToken is not valid in a header".to_owned())?;

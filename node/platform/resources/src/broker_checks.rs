@@ -1,4 +1,6 @@
-//! Finds where the built-in broker cannot stand in for the one that a Component names.
+//! Finds where the built-in broker cannot stand in for the one that a Component names. The node
+//! never connects to that broker, so a user who expects events to reach it must be told: by an
+//! error of `--check`, or by a *problem* that operators see in the status.
 //!
 //! No message contains an address, because that may come from a secret.
 

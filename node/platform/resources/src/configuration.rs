@@ -1,4 +1,5 @@
-//! Configuration files: the parts that this runtime supports.
+//! Reads and merges Dapr's Configuration files. A *part* is one key of their `spec`, such as
+//! `accessControl`.
 //!
 //! If several files have the same key, the last one replaces the others completely.
 //!
@@ -174,7 +175,9 @@ impl Configuration {
         if spec.features.as_ref().is_some_and(wants_signing) {
             return Err(format!("spec.features: {HISTORY_SIGNING} is not supported"));
         }
-        self.wants_mtls = spec.mtls.as_ref().map_or(self.wants_mtls, is_enabled);
+        if let Some(part) = &spec.mtls {
+            self.wants_mtls = is_enabled(part);
+        }
 
         let mut reasons: Vec<_> = spec
             .other
@@ -259,7 +262,7 @@ fn deserialize_checked<T: DeserializeOwned>(
 ) -> Result<T, String> {
     let rules = deserialize(value)?;
     match find_fault(&rules) {
-        Some(find_fault) => Err(find_fault),
+        Some(fault) => Err(fault),
         None => Ok(rules),
     }
 }
@@ -279,7 +282,8 @@ fn or_deny_all<T>(
     })
 }
 
-/// The parts of an unknown key that have no effect.
+/// Returns why a part without a field in `ConfigurationSpec` has no effect: it is unsupported or
+/// malformed. The result is empty for a valid telemetry part.
 fn ignored_parts(key: &str, value: &Value) -> Vec<IgnoreReason> {
     match key {
         "tracing"
@@ -302,11 +306,12 @@ fn ignored_parts(key: &str, value: &Value) -> Vec<IgnoreReason> {
 
 /// Validates a part that another module reads, and returns its error, if any.
 fn validate_part<T: DeserializeOwned>(key: &str, value: &Value) -> Vec<IgnoreReason> {
-    let error = serde_yaml_ng::from_value::<Option<T>>(value.clone()).err();
-    error
-        .into_iter()
-        .map(|error| IgnoreReason::BrokenPart(format!("configuration spec.{key}: {error}")))
-        .collect()
+    match serde_yaml_ng::from_value::<Option<T>>(value.clone()) {
+        Ok(_) => Vec::new(),
+        Err(error) => vec![IgnoreReason::BrokenPart(format!(
+            "configuration spec.{key}: {error}"
+        ))],
+    }
 }
 
 /// `spec.httpPipeline` or `spec.appHttpPipeline`.

@@ -1,9 +1,10 @@
-//! One YAML document of a resource file: the fields that all kinds have, and their values.
+//! One YAML document of a Dapr resource file, such as a Component: the fields that all kinds have,
+//! and their values.
 //!
 //! The parser is `serde_yaml_ng`, a port of libyaml like Dapr's. The ingress and the registry use
-//! `serde-saphyr` for its limits. That one would change what users' files mean, with any of its
-//! options: it reads `12e45678` as infinity, adds a line break to a block at the end of a file, and
-//! refuses `'x'#comment`. The tests below hold these cases.
+//! `serde-saphyr` for its limits. That parser is not used here, because it would change what users'
+//! files mean, with any of its options: it reads `12e45678` as infinity, adds a line break to a
+//! block at the end of a file, and refuses `'x'#comment`. The tests below hold these cases.
 
 use callboard_config::secrets::SecretsConfig;
 use callboard_os::env::is_node_secret;
@@ -119,8 +120,9 @@ pub(super) struct ComponentSpec {
     metadata: Option<Vec<NameValue>>,
 }
 
-/// Fields in Dapr's spelling. Like Dapr, the node accepts them in any letter case, as in
-/// `baseURL`. A field that is missing here is lost in such a file, and it may be an access rule.
+/// Fields in Dapr's spelling. Like Dapr, the node accepts them in any letter case, as in `baseURL`.
+/// Keep this list complete: an unlisted field is silently lost if a file spells it differently, and
+/// it may be an access rule.
 const FIELDS: &[&str] = &[
     "apiVersion",
     "kind",
@@ -266,13 +268,12 @@ fn normalize_fields(value: &mut serde_yaml_ng::Value) {
     for (key, field) in fields {
         match key.as_str() {
             Some("value" | "regex") => {}
-            // Users choose the names of policies and targets.
+            // Users choose the keys of these maps, which name policies and targets, so only the
+            // values are normalized.
             Some("timeouts" | "retries" | "circuitBreakers" | "apps" | "actors" | "components") => {
-                field
-                    .as_mapping_mut()
-                    .into_iter()
-                    .flat_map(serde_yaml_ng::Mapping::values_mut)
-                    .for_each(normalize_fields);
+                if let Some(entries) = field.as_mapping_mut() {
+                    entries.values_mut().for_each(normalize_fields);
+                }
             }
             Some(_) | None => normalize_fields(field),
         }
@@ -297,7 +298,10 @@ pub(super) fn split(text: &str) -> Vec<&str> {
             documents.push(&text[start..offset]);
             // A document in braces may begin on the same line.
             let rest = line[3..].trim_start();
-            start = offset + line.len() - if rest.starts_with('{') { rest.len() } else { 0 };
+            start = offset + line.len();
+            if rest.starts_with('{') {
+                start -= rest.len();
+            }
         }
         offset += line.len();
     }
@@ -407,8 +411,8 @@ impl ResourceDocument {
             .unwrap_or("v1")
     }
 
-    /// Whether this is a Configuration with rules. `spec.mtls` does not count: it is meant for
-    /// Dapr's control plane.
+    /// Whether this is a Configuration with security rules. `spec.mtls` does not count: it is meant
+    /// for Dapr's control plane.
     pub(super) fn has_rules(&self) -> bool {
         let is_present = |part: &str| part != "mtls" && self.spec.get(part).is_some();
         self.kind == "Configuration" && misspelling::RULE_PARTS.into_iter().any(is_present)
@@ -435,7 +439,7 @@ impl ResourceDocument {
 impl ResourceValue {
     /// The reference to a secret, if the value is one.
     pub fn secret(&self) -> Option<&SecretKeyRef> {
-        // Exported files have an empty reference beside a value.
+        // Ignore an empty reference, which exported files have beside a plain value.
         self.secret_key_ref
             .as_ref()
             .filter(|secret| !secret.name.is_empty())
@@ -502,7 +506,10 @@ impl ComponentSpec {
         let item = self
             .settings()
             .find(|item| item.name.eq_ignore_ascii_case(name));
-        item.map_or(Ok(None), |item| item.value.text(env))
+        match item {
+            Some(item) => item.value.text(env),
+            None => Ok(None),
+        }
     }
 }
 
@@ -548,7 +555,8 @@ pub(super) fn expand_variables(text: &str, env: EnvVars) -> String {
     expanded
 }
 
-/// The node that reads the resources. Decides which of them are meant for it.
+/// What is known about the node that reads the resources. It decides which of them apply, and what
+/// they may access.
 #[derive(Debug, Clone, Copy)]
 pub struct ResourceReader<'a> {
     /// A resource with `scopes` must name this app.

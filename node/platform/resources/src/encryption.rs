@@ -80,28 +80,21 @@ impl StateEncryption {
             .split_first_chunk::<NONCE_LEN>()
             .ok_or(DecryptionError)?;
 
-        let opened = [Some(&self.primary), self.secondary.as_ref()]
-            .into_iter()
-            .flatten()
-            .find_map(|key| {
-                let mut value = value.to_vec();
-                let opened = key
-                    .open_in_place(
-                        Nonce::assume_unique_for_key(*nonce),
-                        Aad::empty(),
-                        &mut value,
-                    )
-                    .ok()?
-                    .len();
-                value.truncate(opened);
-                Some(value)
-            });
-        opened.ok_or(DecryptionError)
+        for key in std::iter::once(&self.primary).chain(&self.secondary) {
+            let mut buffer = value.to_vec();
+            let nonce = Nonce::assume_unique_for_key(*nonce);
+            if let Ok(plaintext) = key.open_in_place(nonce, Aad::empty(), &mut buffer) {
+                let length = plaintext.len();
+                buffer.truncate(length);
+                return Ok(buffer);
+            }
+        }
+        Err(DecryptionError)
     }
 }
 
 /// Whether a text mentions encryption, in any spelling. No other setting of Dapr's state stores
-/// does.
+/// does, so such a name is probably a misspelled key setting.
 pub(super) fn is_mentioned_in(text: &str) -> bool {
     text.to_ascii_lowercase().contains("crypt")
 }

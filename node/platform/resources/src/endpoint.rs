@@ -107,16 +107,19 @@ impl HttpEndpoint {
             let value = resolver
                 .resolve(&format!("header {:?}", header.name), &header.value)?
                 .unwrap_or_default();
-            let parsed = HeaderName::try_from(&header.name)
-                .ok()
-                .zip(HeaderValue::try_from(value).ok());
-            headers.push(parsed.ok_or_else(|| format!("header {:?} is not valid", header.name))?);
+            let (Ok(header_name), Ok(value)) = (
+                HeaderName::try_from(&header.name),
+                HeaderValue::try_from(value),
+            ) else {
+                return Err(format!("header {:?} is not valid", header.name));
+            };
+            headers.push((header_name, value));
         }
 
-        let tls = spec.client_tls.map_or_else(
-            || Ok(ClientTls::default()),
-            |tls| tls.resolve(&name, &mut resolver),
-        )?;
+        let tls = match spec.client_tls {
+            Some(tls) => tls.resolve(&name, &mut resolver)?,
+            None => ClientTls::default(),
+        };
         if let Some(reason) = &resolver.missing_secret {
             tracing::warn!(name, "calls of the endpoint will fail: {reason}");
         }
@@ -146,7 +149,8 @@ impl TlsSpec {
                 let text = resolver
                     .resolve(field, &value)?
                     .filter(|text| !text.trim().is_empty());
-                // Otherwise the endpoint would trust the public authorities in place of its own.
+                // An empty secret or variable counts as a missing secret. If it were ignored, the
+                // endpoint would trust the public authorities in place of its own.
                 let source = value
                     .secret()
                     .map(|secret| secret.name.as_str())

@@ -1,11 +1,11 @@
 //! Runs calls under the user's resiliency policies: consults a circuit breaker before each attempt,
 //! and retries failed attempts.
 //!
-//! The rules are pure code in [`callboard_policy::resiliency`]. A [`PolicyExecutor`] applies one
-//! rule and keeps the state of its circuit breakers. It runs everything that is a
-//! [`RepeatableCall`]: invocations, proxied gRPC calls, and calls of actors. The call itself
-//! applies the time limit of an attempt ([`PolicyExecutor::with_timeout`]), because each kind of
-//! call ends at another point.
+//! The decisions, which need no clock or I/O, are in [`callboard_policy::resiliency`]. A
+//! [`PolicyExecutor`] applies one rule and keeps the state of its circuit breakers. It runs
+//! everything that is a [`RepeatableCall`]: invocations, proxied gRPC calls, and calls of actors.
+//! The call itself applies the time limit of an attempt ([`PolicyExecutor::with_timeout`]), because
+//! each kind of call ends at a different point.
 //!
 //! If the user's policy demands a retry, a call is sent again even if the attempt before may have
 //! had an effect. Without a policy, calls do not come through here.
@@ -115,9 +115,10 @@ pub struct PolicyExecutor {
     /// The policies that it applies.
     pub rule: ResiliencyRule,
     /// The circuit breakers by `part`; see [`run`](Self::run). If there are too many, the least
-    /// recently used one is dropped at once. `moka`, the cache of the ingress, evicts later and
-    /// cannot change a value in place. `lru` costs no build time, because the gossip library needs
-    /// it, too.
+    /// recently used one is dropped at once.
+    ///
+    /// `moka`, which the ingress uses, would not do: it evicts with a delay and cannot change a
+    /// value in place. `lru` adds no build time, because the gossip library needs it, too.
     breakers: Mutex<LruCache<String, CircuitBreaker>>,
     /// The number of calls by the state of their breaker. A call without a breaker counts as
     /// closed.
@@ -194,10 +195,8 @@ impl PolicyExecutors {
                 {
                     calls.push((labels(BREAKER, state.as_str()), read(call_counts)));
                     activations.push((labels(BREAKER, state.as_str()), read(transitions)));
-                    states.push((
-                        labels(BREAKER, state.as_str()),
-                        f64::from(u8::from(state == current)),
-                    ));
+                    let gauge = if state == current { 1.0 } else { 0.0 };
+                    states.push((labels(BREAKER, state.as_str()), gauge));
                 }
             }
         }
@@ -225,7 +224,8 @@ impl PolicyExecutors {
 
     /// Returns the executors that appear in the metrics, each with its flow direction.
     fn reported_executors(&self) -> impl Iterator<Item = (&PolicyExecutor, &'static str)> {
-        // Default policies apply to components, too. An app that uses none has no samples of them.
+        // Default policies create executors for components even if the app uses none, so report
+        // only those that have had a call.
         let is_used = |executor: &&PolicyExecutor| {
             executor
                 .calls
@@ -266,8 +266,8 @@ impl PolicyExecutor {
         }
     }
 
-    /// Makes a call, and retries it as the policy says. Each `part` of the target has its own
-    /// circuit breaker.
+    /// Makes a call, and retries it as the policy says. Each `part` of the target, such as a method
+    /// of an app or one actor, has its own circuit breaker.
     pub async fn run<C: RepeatableCall>(&self, part: &str, call: &mut C) -> C::Response {
         let state = self
             .rule
@@ -278,8 +278,10 @@ impl PolicyExecutor {
             });
         self.calls[state as usize].fetch_add(1, Ordering::Relaxed);
 
-        let retry = self.rule.retry.as_ref().filter(|_| call.can_repeat());
-        let mut attempts = retry.map(|retry| RetryAttempts::new(retry, clock::monotonic()));
+        let mut attempts = match &self.rule.retry {
+            Some(retry) if call.can_repeat() => Some(RetryAttempts::new(retry, clock::monotonic())),
+            Some(_) | None => None,
+        };
         loop {
             let breaker_attempt = match self.admit(part) {
                 Ok(breaker_attempt) => breaker_attempt,

@@ -1,4 +1,4 @@
-//! Finds and reads the resource files.
+//! Finds and reads Dapr's resource and Configuration files, and detects when they change.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -137,8 +137,8 @@ fn yaml_files(directory: &Path) -> Result<Vec<PathBuf>, Error> {
     Ok(files)
 }
 
-/// Whether the path is that of a single file, and the user has deleted it. If its whole directory
-/// is missing, that may be only temporary.
+/// Whether the path is that of a single file, and the user has deleted it. A file whose whole
+/// directory is missing does not count, because that may be only temporary.
 pub fn is_deleted(path: &Path) -> bool {
     is_yaml(path) && matches!(path.try_exists(), Ok(false)) && path.with_file_name(".").is_dir()
 }

@@ -2,7 +2,7 @@
 //! account.
 //!
 //! Each request reads the token and the certificate authority again, because the kubelet rotates
-//! them. It also has a connection of its own, so any runtime can send it.
+//! them. It also has a connection of its own, so any tokio runtime can send it.
 //!
 //! Source: "Accessing the Kubernetes API from a Pod" in the documentation of Kubernetes.
 

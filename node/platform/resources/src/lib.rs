@@ -47,8 +47,8 @@
 //!
 //! - An error in a scope grants access to no topic; no event makes an expression run for long
 //!   (`pubsub.rs`; `node/platform/dapr/src/pubsub/expression.rs`).
-//! - The secret store of Kubernetes reads only the Secret that is named, and none of the chart
-//!   (`secrets/kubernetes.rs`).
+//! - The Kubernetes secret store reads only the Secret that is named, and never one of Callboard's
+//!   own Helm chart (`secrets/kubernetes.rs`).
 //! - A broken resource file changes nothing; a pipeline runs with all its handlers; a misspelled
 //!   rule grants no access (`{resources/reload,resources/pipelines,misspelling}.rs`).
 

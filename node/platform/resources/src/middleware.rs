@@ -39,7 +39,7 @@ const ROUTE_ALIAS: &str = "middleware.http.routeralias";
 /// The types of middleware that a node runs.
 pub const TYPES: [&str; 3] = [BEARER, RATE_LIMIT, ROUTE_ALIAS];
 
-/// A Component of one of the [`TYPES`], with its counts or keys.
+/// A Component of one of the [`TYPES`], with its state, such as rate counters or cached keys.
 #[derive(Debug)]
 pub struct HttpMiddleware {
     /// `spec.type`.
@@ -145,8 +145,8 @@ impl PipelineRun {
     }
 }
 
-/// Calls `next`, unless a check refuses the request. A refusal is a response, and `make_body` makes its
-/// body.
+/// Calls `next`, unless a check refuses the request. A refusal is a response, and `make_body`
+/// builds its body.
 ///
 /// # Errors
 ///

@@ -1,4 +1,5 @@
-//! Finds fields that are misspelled or in the wrong place. Pure code.
+//! Finds fields of resource files that are misspelled or in the wrong place. A typo in a security
+//! rule would otherwise silently remove the protection.
 //!
 //! Dapr ignores fields that it does not know, and real files have many: from Kubernetes, from newer
 //! versions, and as holders of YAML anchors. So an unknown field is an error only if it looks like
@@ -45,8 +46,8 @@ const WORKFLOW_FIELDS: [&str; 7] = [
     "stateRetentionPolicy",
 ];
 
-/// Fields that limit a Component or an HTTPEndpoint, each with its parent. `None`: it may have any
-/// parent.
+/// The fields that restrict a Component or an HTTPEndpoint, each with the parent that it must have.
+/// `Some("")` is the top level, and `None` allows any parent.
 const RESTRICTING_FIELDS: [(&str, Option<&str>); 4] = [
     ("scopes", Some("")),
     ("clientTLS", Some("spec")),
@@ -157,8 +158,8 @@ pub(super) fn find_misplaced_workflow_setting(document: &Value) -> Option<String
     })
 }
 
-/// Describes the first of the [`RESTRICTING_FIELDS`] that a Component or an HTTPEndpoint has under a wrong name
-/// or in a wrong place.
+/// Describes the first of the [`RESTRICTING_FIELDS`] that a Component or an HTTPEndpoint has under
+/// a wrong name or in a wrong place.
 pub(super) fn find_misplaced_restriction(document: &Value) -> Option<String> {
     let check_field = |parent: &str, name: &str| {
         let (field, expected_parent) = RESTRICTING_FIELDS

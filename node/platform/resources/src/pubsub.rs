@@ -2,9 +2,9 @@
 //! mean.
 //!
 //! A Component of any type `pubsub.*` is a name for the built-in broker. If no file defines one,
-//! there is one with the name `pubsub`, as after `dapr init`. That one has no scopes. So it does
-//! not take the place of a component that is broken, that is meant for other apps, or that the user
-//! removes while the node runs.
+//! there is one with the name `pubsub`, as after `dapr init`. That default has no scopes, and would
+//! open all topics. So it does not take the place of a component that is broken, that is meant for
+//! other apps, or that the user removes while the node runs.
 //!
 //! Sources: Dapr's reference pages "Component spec" and "Subscription spec".
 
@@ -85,7 +85,8 @@ pub(super) fn parse_component(
     let mut settings = Vec::new();
     for item in spec.settings() {
         let value = match item.value.secret() {
-            // The password of another broker is not needed, so its secret need not exist.
+            // Settings without effect, such as the password of the external broker, are not
+            // resolved, so their secrets need not exist.
             _ if !is_known_setting(&item.name) => String::new(),
             Some(secret) => secrets.require(secret_store.as_deref(), secret, reader.env)?,
             None => item.value.text(reader.env)?.unwrap_or_default(),

@@ -1,8 +1,9 @@
-//! The `spec` of a Resiliency resource, and how its texts are read.
+//! Parses the `spec` of a Dapr Resiliency resource: timeouts, retries and circuit breakers, and the
+//! targets that use them.
 //!
 //! Numbers may be written as texts and the other way round, as in all such files; a duration
-//! without a unit is in milliseconds. Policies for components apply to pub/sub and to bindings. The
-//! built-in state store tries again by itself.
+//! without a unit is in milliseconds. Policies for components apply to pub/sub and to bindings.
+//! They do not apply to the built-in state store, which retries by itself.
 
 pub mod trip;
 

@@ -1,4 +1,10 @@
-//! The resources of a node, and how they are made from the documents of its files.
+//! The Dapr resources that apply to a node, and how they are built from the YAML documents of its
+//! files. A broken or unsupported resource becomes a *complaint* (`IgnoredResource`), and does not
+//! stop the others.
+//!
+//! `found` collects the documents, `pipelines` builds the middleware, and `twin_stores` warns of
+//! stores that name the same server. `current` shares the result, and `reload` replaces it when the
+//! files change.
 
 pub(crate) mod current;
 mod found;
@@ -137,7 +143,9 @@ impl Resources {
         let (broken, others): (Vec<_>, Vec<_>) = complaints
             .iter()
             .partition(|complaint| complaint.fault().is_some());
-        others.iter().for_each(|other| other.log());
+        for other in &others {
+            other.log();
+        }
         resources.log_components(None);
 
         let broken = broken.into_iter().filter_map(|complaint| {
@@ -185,11 +193,12 @@ impl Resources {
         reader: ResourceReader<'_>,
     ) -> Result<(Self, Vec<IgnoredResource>), Error> {
         let files = ResourceFiles::read(directories, configurations, |_| None)?;
+        let previous = None;
         Self::from_files(
             files,
             reader,
             &|path| files::read_referenced(path, reader.own_files),
-            None,
+            previous,
         )
     }
 
@@ -265,7 +274,12 @@ impl Resources {
 
     /// The pub/sub components of the files, without the default one.
     pub fn defined_pubsubs(&self) -> impl Iterator<Item = &Arc<PubsubComponent>> {
-        self.pubsubs.iter().filter(|_| !self.has_default_pubsub)
+        let defined = if self.has_default_pubsub {
+            &[]
+        } else {
+            self.pubsubs.as_slice()
+        };
+        defined.iter()
     }
 
     /// The binding with exactly this name.
@@ -412,12 +426,14 @@ impl Resources {
             .partition(|(_, candidate)| secrets::is_store(candidate));
         let mut complaints: Vec<IgnoredResource> = Vec::new();
         let mut complain = |result: Result<(), IgnoreReason>, path, (kind, name): ResourceKey| {
-            complaints.extend(result.err().map(|reason| IgnoredResource {
-                path,
-                kind,
-                name,
-                reason,
-            }));
+            if let Err(reason) = result {
+                complaints.push(IgnoredResource {
+                    path,
+                    kind,
+                    name,
+                    reason,
+                });
+            }
         };
 
         // Secret stores come first, because the other resources may refer to their secrets.
@@ -622,19 +638,20 @@ impl Resources {
             // The secrets with the store's keys may not be readable at the moment. The old keys are
             // still valid, so keep the store.
             Err(reason) => {
-                let previous_store = previous
-                    .filter(|previous| previous.texts.contains_key(&key))
-                    .and_then(|resources| resources.store(&key.1));
-                self.stores.extend(previous_store.cloned());
+                let (_kind, name) = &key;
+                if let Some(previous) = previous
+                    && previous.texts.contains_key(&key)
+                    && let Some(store) = previous.store(name)
+                {
+                    self.stores.push(store.clone());
+                }
                 return Err(reason);
             }
         };
 
-        let actor_store = self
-            .stores
-            .iter()
-            .find(|other| other.is_actor_store && store.is_actor_store);
-        if let Some(first) = actor_store {
+        if store.is_actor_store
+            && let Some(first) = self.stores.iter().find(|other| other.is_actor_store)
+        {
             let first = &first.name;
             let second = &store.name;
             let reason = format!(
@@ -680,7 +697,8 @@ impl Resources {
                 .or_default()
                 .push_str(text);
             let mut reasons = self.configuration.merge(document).map_err(broken)?;
-            // Like Dapr, use the file all the same: it may have access rules.
+            // As in Dapr, a file of a different kind is used anyway, because it may have access
+            // rules.
             if !declared_kind.is_empty() && declared_kind != kind {
                 reasons.push(IgnoreReason::OtherKind(declared_kind));
             }

@@ -1,5 +1,5 @@
-//! Components that name the same server. Names of a broker share their topics; stores only get a
-//! warning.
+//! Identifies the server that a Component names, to find Components that name the same one. Such
+//! pub/sub Components share their topics, whereas stores only cause a warning.
 
 use callboard_dapr::pubsub::server_identity::ServerIdentity;
 use callboard_policy::fingerprint::fingerprint;
@@ -19,8 +19,8 @@ pub(super) fn identity(
     })
 }
 
-/// Resolves a connection setting. Its secret need not exist: two references to the same secret have
-/// the same value.
+/// Resolves a connection setting. A secret that cannot be read is replaced by a digest of its
+/// reference, so that two references to the same secret still compare equal.
 pub(super) fn setting(
     spec: &ComponentSpec,
     name: &str,

@@ -2,8 +2,8 @@
 //!
 //! Three kinds are supported: `secretstores.local.env`, the node's environment variables;
 //! `secretstores.local.file`, a JSON file that is read together with the resources; and in a pod
-//! `secretstores.kubernetes`. For all others, `--secrets-from` names a stand-in. Without it they
-//! are reported and ignored.
+//! `secretstores.kubernetes`. For all others, `--secrets-from` names a *stand-in*: a JSON file or
+//! the environment, which serves their secrets instead. Without it they are reported and ignored.
 //!
 //! A resource names its store in `auth.secretStore`. The default is the built-in store
 //! `kubernetes`, which exists in a sidecar of Kubernetes, and with a stand-in.
@@ -14,6 +14,9 @@
 //!
 //! A secret that is not found is an error, because the resource must not be used without it. The
 //! error names the reference, and never contains a secret.
+//!
+//! `file` and `kubernetes` read those stores, `lookup` has the results, and `rules` has the
+//! *scopes*, which say what the app may read from each store.
 
 mod file;
 mod kubernetes;
@@ -61,16 +64,17 @@ impl SecretStore {
     /// Returns the names under which `other` exposes this store's secret `name`, or a part of it.
     fn aliases_in(&self, other: &Self, name: &str) -> Vec<String> {
         if let Self::Env {
-            prefix: own_secrets,
-            ..
+            prefix: own_prefix, ..
         } = self
-            && let Self::Env { prefix, .. } = other
+            && let Self::Env {
+                prefix: other_prefix,
+                ..
+            } = other
         {
-            return format!("{own_secrets}{name}")
-                .strip_prefix(prefix.as_str())
-                .map(str::to_owned)
-                .into_iter()
-                .collect();
+            return match format!("{own_prefix}{name}").strip_prefix(other_prefix.as_str()) {
+                Some(alias) => vec![alias.to_owned()],
+                None => Vec::new(),
+            };
         }
 
         let Self::File(own_secrets) = self else {
@@ -80,7 +84,7 @@ impl SecretStore {
             return Vec::new();
         };
 
-        // One file may have several paths, so the values decide.
+        // Compare values, because two stores may reach the same file by different paths.
         let is_shared = |text: &String| {
             own_secrets
                 .get(name)
@@ -183,22 +187,21 @@ impl SecretStores {
         let config = reader.secrets;
         self.hides_builtin = is_denied || config.hides_builtin_store;
 
-        let pod_access = config
-            .kubernetes
-            .clone()
-            .filter(|_| config.is_kubernetes_mode);
-        let store = match pod_access {
-            Some(access) => {
+        let store = match config.kubernetes.clone() {
+            Some(access) if config.is_kubernetes_mode => {
                 let previous = previous.and_then(|previous| previous.kubernetes_store(BUILTIN));
                 let namespace = reader.namespace.map(str::to_owned);
                 Ok(SecretStore::Kubernetes(Box::new(KubernetesSecrets::new(
                     access, namespace, previous,
                 ))))
             }
-            None => self.open_stand_in(BUILTIN, config.stand_in.as_ref()?, read),
+            Some(_) | None => self.open_stand_in(BUILTIN, config.stand_in.as_ref()?, read),
         };
 
-        let reason = IgnoreReason::Broken(self.insert(BUILTIN.to_owned(), store).err()?);
+        let Err(reason) = self.insert(BUILTIN.to_owned(), store) else {
+            return None;
+        };
+        let reason = IgnoreReason::Broken(reason);
         let Some(SecretsStandIn::File(path)) = config.stand_in.clone() else {
             return None;
         };
@@ -274,7 +277,8 @@ impl SecretStores {
             }),
             SecretsStandIn::File(path) => {
                 self.files.insert(path.clone());
-                let secrets = read_secrets_file(path, DEFAULT_SEPARATOR, true, read);
+                let multi_valued = true;
+                let secrets = read_secrets_file(path, DEFAULT_SEPARATOR, multi_valued, read);
                 secrets
                     .map(SecretStore::File)
                     .map_err(|reason| format!("--secrets-from: {reason}"))
@@ -312,11 +316,11 @@ impl SecretStores {
                 .iter()
                 .filter(|(other, _)| !self.using_stand_in.contains(*other))
                 .any(|(other, opened)| {
-                    let mut names = this_store
-                        .into_iter()
-                        .zip(opened)
-                        .flat_map(|(this_store, opened)| this_store.aliases_in(opened, name));
-                    names.any(|alias| !rules.allows(other, &alias))
+                    let (Some(this_store), Ok(opened)) = (this_store, opened) else {
+                        return false;
+                    };
+                    let aliases = this_store.aliases_in(opened, name);
+                    aliases.iter().any(|alias| !rules.allows(other, alias))
                 });
             return !is_denied_locally
                 && self
@@ -328,8 +332,8 @@ impl SecretStores {
         rules.allows(store, name)
     }
 
-    /// Adds the name of the flag to the message about a missing store, if a stand-in would provide
-    /// that store.
+    /// Adds a hint at `--secrets-from` to the message about a missing store, if a stand-in would
+    /// provide that store.
     pub fn with_hint(&self, store: &str, message: &str) -> String {
         let is_builtin_missing =
             store == BUILTIN && !self.hides_builtin && !self.stores.contains_key(BUILTIN);
@@ -410,10 +414,10 @@ impl SecretStores {
             SecretStore::Kubernetes(secrets) => secrets.all(namespace).await,
             SecretStore::Env { prefix, .. } => {
                 let secret = |(variable, text): (String, String)| {
-                    let name = variable
-                        .strip_prefix(prefix)
-                        .filter(|_| may_read_variable(&variable))?
-                        .to_owned();
+                    if !may_read_variable(&variable) {
+                        return None;
+                    }
+                    let name = variable.strip_prefix(prefix)?.to_owned();
                     Some((name.clone(), SecretTexts::from([(name, text)])))
                 };
                 Ok(variables.into_iter().filter_map(secret).collect())
@@ -474,9 +478,12 @@ impl SecretStores {
 
         let text = match self.stores.get(store) {
             Some(Ok(SecretStore::Env { prefix, .. })) if key == name => {
-                Some(format!("{prefix}{name}"))
-                    .filter(|variable| may_read_variable(variable))
-                    .and_then(|variable| env(&variable))
+                let variable = format!("{prefix}{name}");
+                if may_read_variable(&variable) {
+                    env(&variable)
+                } else {
+                    None
+                }
             }
             Some(Ok(SecretStore::Env { .. })) => None,
             Some(Ok(SecretStore::File(secrets))) => {

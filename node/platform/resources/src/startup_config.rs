@@ -105,8 +105,10 @@ pub fn tracing(configurations: &[PathBuf], env: EnvVars) -> Result<TracingSpec, 
         .into_iter()
         .filter_map(|spec| spec.tracing)
         .next_back();
-    last.map_or(Ok(TracingSpec::default()), serde_yaml_ng::from_value)
-        .map_err(TracingSpecError::Form)
+    match last {
+        Some(spec) => serde_yaml_ng::from_value(spec).map_err(TracingSpecError::Form),
+        None => Ok(TracingSpec::default()),
+    }
 }
 
 /// Reads `spec.metrics`, taking each setting from the last file that has it. Those that cannot be

@@ -1,8 +1,8 @@
 //! State stores. Each one is a name under which apps use the built-in store.
 //!
-//! A Component of any type `state.*` defines a state store. Its key prefix, its mark for actors and
-//! its encryption keys are used. All other settings, such as the address of a database, have no
-//! effect, and the log names them.
+//! A Component of any type `state.*` defines a state store. Its key prefix, partitioning, time to
+//! live, outbox, encryption keys and `actorStateStore` are used. All other settings, such as the
+//! address of a database, have no effect, and the log names them.
 //!
 //! If no file defines a state store, there is one with the name `statestore`, as after `dapr init`.
 //! A state store that is only for other apps also counts as defined, so this app then has none. But
@@ -32,7 +32,8 @@ const PARTITION_BY: &str = "partitionBy";
 const ACTOR_STATE_STORE: &str = "actorStateStore";
 const OUTBOX_PUBSUB: &str = "outboxPublishPubsub";
 const OUTBOX_TOPIC: &str = "outboxPublishTopic";
-/// Dapr needs these for its outbox, because its events and its state are in two stores.
+/// Dapr needs these for its outbox, because its events and its state are in two stores. Here they
+/// are accepted, but not needed.
 const OUTBOX_CARRIER_SETTINGS: [&str; 2] = ["outboxPubsub", "outboxDiscardWhenMissingState"];
 const TIME_TO_LIVE: &str = "ttlInSeconds";
 /// The longest name and the longest prefix in bytes.
@@ -223,13 +224,14 @@ impl StateComponent {
             Some(_) | None => ("state", ""),
         };
 
-        // Most files have these, and users know that the built-in store connects to no server.
-        let is_connection_setting = |name: &&String| {
+        // Connection settings are not worth a warning: most files have them, and users know that
+        // the built-in store connects to no server.
+        let is_connection_setting = |name: &String| {
             CONNECTION_SETTINGS
                 .iter()
                 .any(|known| known.eq_ignore_ascii_case(name))
         };
-        let is_expected = ignored.iter().all(|name| is_connection_setting(&name));
+        let is_expected = ignored.iter().all(is_connection_setting);
         let ignored = match ignored.as_slice() {
             [] => String::new(),
             names => format!(": these settings have no effect: {}", names.join(", ")),

@@ -52,11 +52,14 @@ impl TelemetryParts {
     pub(super) fn apply_changes(&self, previous: &Self, env: EnvVars) -> Vec<&'static str> {
         if self.tracing != previous.tracing {
             // The rate may also come from the environment. It is the same for all collectors.
-            match settings::resolve(&self.tracing, env, "", "") {
-                Ok(collectors) => collectors
-                    .first()
-                    .into_iter()
-                    .for_each(|collector| export::set_rate(collector.rate)),
+            // Only the rate is used here, which does not depend on these names.
+            let (app_id, node_name) = ("", "");
+            match settings::resolve(&self.tracing, env, app_id, node_name) {
+                Ok(collectors) => {
+                    if let Some(collector) = collectors.first() {
+                        export::set_rate(collector.rate);
+                    }
+                }
                 Err(error) => tracing::warn!("the changed spec.tracing is not used: {error}"),
             }
         }

@@ -1,6 +1,7 @@
 //! Names without quotes, such as `name: 123` or `topic: true`.
 //!
-//! YAML reads them as numbers and booleans. Dapr converts these to text wherever it expects text.
+//! YAML reads them as numbers and booleans. Dapr converts these to text wherever it expects text,
+//! so this module does the same before a resource is deserialized.
 
 use serde_yaml_ng::Value;
 
@@ -39,9 +40,13 @@ pub(super) fn quote_names(document: &mut Value) {
     visit(document, |_| {});
 }
 
+/// Walks the document. `on_scalar` does nothing at first, and is `quote` below a text field.
 fn visit(value: &mut Value, on_scalar: fn(&mut Value)) {
     if let Some(items) = value.as_sequence_mut() {
-        return items.iter_mut().for_each(|item| visit(item, on_scalar));
+        for item in items {
+            visit(item, on_scalar);
+        }
+        return;
     }
     let Some(fields) = value.as_mapping_mut() else {
         return on_scalar(value);
@@ -50,7 +55,8 @@ fn visit(value: &mut Value, on_scalar: fn(&mut Value)) {
     for (mut key, mut field) in std::mem::take(fields) {
         quote(&mut key);
         match key.as_str().unwrap_or_default() {
-            // A list or a map in a setting becomes JSON, which keeps its numbers.
+            // Do not descend: a list or a map in a setting becomes JSON, which must keep its
+            // numbers.
             "value" => on_scalar(&mut field),
             name if TEXT_FIELDS
                 .iter()

@@ -1,4 +1,5 @@
-//! The resources that configure workflows. Dapr skips what it cannot read in them, but here any
+//! The resources that configure workflows: `access` reads a WorkflowAccessPolicy, and `settings`
+//! reads `spec.workflow` of a Configuration. Dapr skips what it cannot read in them, but here any
 //! error prevents the node from starting.
 
 pub(crate) mod access;

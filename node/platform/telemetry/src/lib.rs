@@ -6,12 +6,9 @@
 //! | [`traces`] | spans, and their export to OpenTelemetry or Zipkin |
 //! | [`stats`] | what the node remembers of recent calls, for operators |
 //!
-//! **Statistics:** a call counts once, where it came in. Each node keeps its latest steps, and
-//! those of slow or failed calls for longer (`stats`).
-//!
-//! # Terms
-//!
-//! - A *step* of a trace is one timed part of a call on one node.
+//! In the statistics, a call counts once, at the node where it came in. Each node also keeps its
+//! most recent *steps*: the timed parts of calls, such as a wait in a mailbox or a write. It keeps
+//! those of slow or failed calls for longer.
 
 pub mod metrics;
 pub mod stats;

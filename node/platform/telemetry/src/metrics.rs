@@ -6,6 +6,9 @@
 //! library `prometheus` counts them and writes the page. Values that the node has anyway are read
 //! when a client requests the page ([`Metrics::register_computed`]).
 //!
+//! `path_labels` limits the number of label values. `path_patterns` and `label_rules` apply the
+//! user's patterns and rewrites.
+//!
 //! Sources: Prometheus' page "Exposition formats" (text format 0.0.4), and Dapr's page "Configure
 //! metrics".
 
@@ -196,7 +199,7 @@ pub fn computed_with_labels<const LABELS: usize>(
 
     let metric = |(labels, value): ([_; LABELS], f64)| {
         let mut metric = Metric::from_label(labels.map(pair).into());
-        // The page shows only the one that `kind` selects.
+        // Set both values. The page shows only the one that `kind` selects.
         let mut counter = Counter::default();
         let mut gauge = Gauge::default();
         counter.set_value(value);

@@ -1,9 +1,9 @@
-//! A node's in-memory record of recent calls: their counts, the last turns of actors, the steps of
-//! slow and failed calls. It needs neither Prometheus nor a collector of traces, and its memory is
-//! limited.
+//! A node's in-memory record of recent calls: their counts, the last turns of actors, and the
+//! *steps* (timed parts, such as a wait or a write) of slow and failed calls. It needs neither
+//! Prometheus nor a collector of traces, and its memory is limited.
 //!
 //! ```text
-//!   watch       the values that measure a call, a wait, a turn or a write         <- the path of a call uses these
+//!   watch       the guards with which other crates measure a call, a wait, a turn or a write
 //!   memory      the tables below in shards, each with a lock; what operators read
 //!   waterfall   arranges the steps that all nodes have of one trace
 //!   reports     what a node sends to other nodes
@@ -11,6 +11,7 @@
 //!   turns       which turns run, and the last ones of each actor
 //!   steps       recent steps, and the traces that are kept
 //!   counts      calls by caller, callee, method and duration
+//!   text        stores names without an allocation
 //! ```
 //!
 //! A call counts once, at the node where it came in. The metric `callboard_turn_seconds` is read

@@ -11,7 +11,7 @@ use chrono::{DateTime, SecondsFormat};
 /// Formats a whole number with commas between its thousands: `1,234,567`.
 pub fn count(number: impl Display) -> String {
     let mut text = number.to_string();
-    let first_digit = usize::from(text.starts_with('-'));
+    let first_digit = if text.starts_with('-') { "-".len() } else { 0 };
     for index in (first_digit + 1..text.len()).rev().skip(2).step_by(3) {
         text.insert(index, ',');
     }

@@ -1,4 +1,4 @@
-//! Readings of the monotonic clock, for pure code.
+//! Readings of the monotonic clock, for code that must not read a clock itself.
 //!
 //! The caller reads the clock and passes the reading as an argument, so that tests and the
 //! simulation control time. [`callboard_types::Timestamp`] is wall-clock time and can be sent

@@ -1,4 +1,5 @@
-//! Parsers for what users write: names, JSON, sizes and spans of time.
+//! Parsers for what users write: `names`, `json`, sizes (`quantity`) and spans of time
+//! (`duration`). `location` reads and rewrites the HTTP header of that name.
 
 pub mod duration;
 pub mod json;

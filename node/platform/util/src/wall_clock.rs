@@ -1,5 +1,6 @@
-//! Detects steps of a node's own wall clock, such as those of an operator or of time
-//! synchronisation.
+//! Detects *steps* (sudden jumps) of a node's own wall clock, such as an operator or time
+//! synchronisation causes. Reminders and expiry follow that clock, so a wrong step makes them early
+//! or late.
 //!
 //! The comparison with the clocks of other nodes is in `callboard_cluster_core::clocks`.
 
@@ -29,7 +30,7 @@ pub const JUMP_QUARANTINE: Duration = Duration::from_secs(5);
 /// hardly delay reminders.
 const MIN_REPORTED_SET_BACK: Duration = Duration::from_secs(1);
 
-/// Detects when this node's wall clock is set forward.
+/// Holds reminders back for `JUMP_QUARANTINE` after this node's wall clock is set forward.
 #[derive(Debug, Default)]
 pub struct ClockJumpDetector {
     /// The wall clock minus the monotonic clock, in microseconds.
@@ -44,7 +45,8 @@ impl ClockJumpDetector {
         let offset = wall
             .as_micros()
             .saturating_sub(i64::try_from(now.0).unwrap_or(i64::MAX));
-        let jump = offset.saturating_sub(*self.offset.get_or_insert(offset));
+        let trusted_offset = *self.offset.get_or_insert(offset);
+        let jump = offset.saturating_sub(trusted_offset);
         let is_doubtful = jump > SLEW_MICROS
             && now.saturating_since(*self.jumped_at.get_or_insert(now)) < JUMP_QUARANTINE;
 
@@ -70,12 +72,14 @@ impl ClockSetBack {
     pub fn observe(&mut self, wall: Timestamp) -> Option<Duration> {
         self.latest = self.latest.max(Some(wall));
         let step = self.latest?.saturating_since(wall);
-        let was_reported = std::mem::replace(&mut self.is_reported, step >= MIN_REPORTED_SET_BACK);
+        let was_reported = self.is_reported;
+        self.is_reported = step >= MIN_REPORTED_SET_BACK;
         (self.is_reported && !was_reported).then_some(step)
     }
 }
 
-/// Detects that this node's wall clock was set far forward. Values that expire then end too early.
+/// Detects that this node's wall clock was set far forward. Values with a time to live then expire
+/// too early.
 #[derive(Debug, Default)]
 pub struct ClockSetForward {
     /// The last readings of both clocks before that step.

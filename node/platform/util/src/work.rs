@@ -2,12 +2,13 @@
 //! conversions.
 //!
 //! A limit on the bytes of an input does not limit the work that it causes. So such code counts its
-//! steps, and reserves the memory of a tree before it builds it. Counted steps do not depend on the
-//! machine: an input that is over its budget on one node is over it on all nodes. Only
-//! [`WorkBudget::isolate`] pays with CPU time.
+//! *steps*, each about the work of reading one byte, and reserves the memory of a parsed tree
+//! before it builds it. Counted steps do not depend on the machine: an input that is over its
+//! budget on one node is over it on all nodes. Only [`WorkBudget::isolate`] pays with CPU time.
 //!
-//! A budget keeps its first error. Code that can only say "nothing found" thus hides no limit: the
-//! owner of the budget calls [`WorkBudget::check`] before it trusts a result.
+//! A budget remembers its first error. So code without an error path may just return "nothing
+//! found" when the budget runs out: the owner of the budget calls [`WorkBudget::check`] before it
+//! trusts a result.
 //!
 //! Threads and memory belong to the node, which provides them as a [`WorkHost`].
 
@@ -93,7 +94,7 @@ pub trait WorkHost: Debug + Send + Sync {
     /// Whether the caller has stopped waiting for the result.
     fn is_cancelled(&self) -> bool;
 
-    /// Counts `bytes` as body memory.
+    /// Counts `bytes` against the node's memory limit for bodies.
     ///
     /// # Errors
     ///
@@ -112,7 +113,7 @@ pub trait WorkHost: Debug + Send + Sync {
     ///
     /// # Errors
     ///
-    /// The budget has ended, or [`OverBudget::Busy`] if the process has failed.
+    /// The budget has run out, or [`OverBudget::Busy`] if the process has failed.
     fn isolate(&self, request: &[&str], budget: &WorkBudget) -> Result<Vec<String>, OverBudget>;
 }
 
@@ -189,15 +190,18 @@ impl WorkBudget {
         if self.0.host.as_ref().is_some_and(|host| host.is_cancelled()) {
             return Err(OverBudget::Cancelled);
         }
-        self.0.error.get().copied().map_or(Ok(()), Err)
+        match self.0.error.get() {
+            Some(error) => Err(*error),
+            None => Ok(()),
+        }
     }
 
-    /// Ends the budget. Returns its first error.
+    /// Makes all further use of the budget fail. Returns its first error.
     pub fn fail(&self, error: OverBudget) -> OverBudget {
         *self.0.error.get_or_init(|| error)
     }
 
-    /// Checks one measure of an input, and ends the budget if it is above its limit.
+    /// Checks one measure of an input, and fails the budget if it is above its limit.
     ///
     /// # Errors
     ///

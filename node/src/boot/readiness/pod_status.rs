@@ -1,8 +1,9 @@
 //! Follows the `Ready` condition of a pod. A sidecar queries a storage node, which reads it from
 //! the API server.
 //!
-//! A sidecar has the service account of its app, which must not read pods: each has a part of its
-//! `APP_API_TOKEN`. While the condition cannot be read, the last known one stays.
+//! A sidecar has the service account of its app, which must not read pods: the spec of each pod
+//! holds a part of that pod's `APP_API_TOKEN`. While the condition cannot be read, the last known
+//! one stays.
 //!
 //! A storage node reads only pods that have the namespace and the name of a running member. So each
 //! member takes at most one entry of the cache, and learns nothing about other pods.
@@ -208,7 +209,7 @@ impl PodCache {
     }
 
     async fn read(access: &KubernetesAccess, pod: &PodReadinessQuery) -> PodReadiness {
-        // With this version, the API server responds from its cache.
+        // With `resourceVersion=0`, the API server responds from its cache.
         let path = format!(
             "/api/v1/namespaces/{}/pods/{}?resourceVersion=0",
             pod.namespace, pod.name

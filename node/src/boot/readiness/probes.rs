@@ -1,5 +1,5 @@
 //! Runs `httpGet`, `tcpSocket` and `grpc` probes as the kubelet does: each on a new connection, and
-//! without a token.
+//! without a token. So the node knows whether its app is ready without access to the API server.
 //!
 //! Sources: "Configure Liveness, Readiness and Startup Probes" in the documentation of Kubernetes,
 //! and "GRPC Health Checking Protocol".
@@ -62,7 +62,8 @@ pub(super) async fn follow(node: &NodeContext, probes: &[ReadinessProbe], host: 
             Ok(_) = app.wait_for(|view| view.app_process != process) => {}
             _ = join_all(running) => return,
         }
-        super::announce(node, false);
+        let is_ready = false;
+        super::announce(node, is_ready);
     }
 }
 
@@ -100,7 +101,8 @@ async fn run_periodically(
         }
 
         has_failed = result.is_err();
-        if report(result.is_ok()) {
+        let is_final = report(result.is_ok());
+        if is_final {
             // `follow` must keep waiting for the next process of the app.
             std::future::pending::<()>().await;
         }
@@ -116,7 +118,8 @@ struct ProbeState {
 }
 
 impl ProbeState {
-    /// Whether no later result can count. The injector gives a `startupProbe` this threshold.
+    /// Whether no later result can count. The sidecar injector gives a `startupProbe` the maximum
+    /// failure threshold, so it is final once it has passed.
     fn is_final(&self, probe: &ReadinessProbe) -> bool {
         self.is_ready && probe.failure_threshold == NonZeroU32::MAX
     }
@@ -201,9 +204,9 @@ async fn http_get(mut address: ServerAddress, action: &HttpGetAction) -> anyhow:
             .send(http_request(&url, action)?, ALWAYS_OPEN)
             .await?
             .into_parts();
-        // A connection that closes with unread data is reset, and many servers log that. Only the
-        // status decides: some servers end a body by closing the connection without TLS's
-        // `close_notify`.
+        // The body is read because a connection that closes with unread data is reset, and many
+        // servers log that. Errors are ignored, because some servers end a body by closing the
+        // connection without TLS's `close_notify`.
         let _ = body.collect(MAX_RESPONSE_BYTES as u64).await;
         ensure!(
             head.status.is_success() || head.status.is_redirection(),
@@ -211,11 +214,10 @@ async fn http_get(mut address: ServerAddress, action: &HttpGetAction) -> anyhow:
             head.status
         );
 
-        let Some(location) = head
-            .headers
-            .get(LOCATION)
-            .filter(|_| head.status.is_redirection())
-        else {
+        if !head.status.is_redirection() {
+            return Ok(());
+        }
+        let Some(location) = head.headers.get(LOCATION) else {
             return Ok(());
         };
         let next = url.join(location.to_str()?)?;

@@ -55,10 +55,9 @@ impl LocalOwners for ActorOwners {
     }
 
     fn stop_firing(&self) {
-        self.0
-            .serving()
-            .iter()
-            .for_each(|state| state.stop_firing());
+        for state in self.0.serving().iter() {
+            state.stop_firing();
+        }
     }
 
     async fn lower_log_clocks(&self) {
@@ -107,8 +106,8 @@ impl GroupOwners for RegistryGroupOwners {
     }
 }
 
-/// Adapts the actor runtime for the registry's restore watch. The watch reads the result from
-/// the partitions.
+/// Lets the registry's restore watch set the hold, which keeps partitions from serving during a
+/// restore. The result is dropped, because the watch reads it from the partitions.
 pub fn hold_setter(actors: Actors) -> HoldSetter {
     Box::new(move |hold| {
         let actors = actors.clone();

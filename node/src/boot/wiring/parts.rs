@@ -1,4 +1,5 @@
-//! Constructs what the building blocks get from the node. The parent module defines the order.
+//! Builds the contexts, settings and shared parts (the app channel and the disk monitor) that the
+//! building blocks get from the node. The parent module decides in which order they start.
 
 use callboard_api::BuildingBlocks;
 use callboard_app::metrics::AppCalls;

@@ -1,4 +1,5 @@
-//! Lists the kinds of problems that the building blocks declare.
+//! Lists the kinds of problems that the building blocks declare. A problem is a condition that
+//! operators see in the status, the console and the metrics.
 
 use callboard_base::problems::ProblemCatalog;
 

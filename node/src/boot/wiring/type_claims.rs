@@ -1,4 +1,8 @@
-//! Lets the app of this node host only the actor types that it owns, if names have owners.
+//! With `--name-owners`, lets the app of this node host only the actor types that it owns, so that
+//! no app can take over the actors of another.
+//!
+//! The node *claims* each type that the app declares at the registry, and passes the verdicts to
+//! the app's channel as *grants*.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
-//! The definitions of all flags.
+//! The definitions of all flags of a node. The arguments of `FlagSpec::new` are the name, how the
+//! flag takes its value, its section in the help, the name of its value, and its help text.
+//!
+//! `resolve` gives the values their meaning and applies the defaults that the texts mention.
 
 use super::FlagGroup::{
     Api, App, Cluster, Hidden, Ingress, Limits, Logs, Registry, Start, Storage,

@@ -1,7 +1,7 @@
 //! Translates the annotations of a pod into flags, variables and mounts of its node.
 //!
-//! Each annotation that is read is taken out. The rest have no effect, and the user gets a warning
-//! for each.
+//! Reading an annotation removes it from the set. Those that remain at the end have no effect, and
+//! the user gets a warning for each.
 //!
 //! Source: "Dapr arguments and annotations for daprd, CLI, and Kubernetes" in the documentation of
 //! Dapr.
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::cli::usage_errors::UsageErrors;
 
-/// Annotations after `dapr.io/`, and the flags that get their values.
+/// The names of annotations, without the prefix `dapr.io/`, and the flags that get their values.
 pub const FLAG_ANNOTATIONS: [(&str, &str); 29] = [
     ("app-id", "app-id"),
     ("app-port", "app-port"),
@@ -75,6 +75,7 @@ impl PodAnnotations {
         self.unread.remove(name).filter(|value| !value.is_empty())
     }
 
+    /// Takes an annotation as a boolean. An invalid value is recorded as an error.
     pub fn switch(&mut self, name: &str) -> Option<bool> {
         match self.text(name)?.to_ascii_lowercase().as_str() {
             "true" | "t" | "yes" | "y" | "on" | "1" => Some(true),
@@ -86,6 +87,7 @@ impl PodAnnotations {
         }
     }
 
+    /// Takes an annotation as a number. An invalid value is recorded as an error.
     pub fn number(&mut self, name: &str) -> Option<u32> {
         let number = self.text(name)?.parse().ok();
         if number.is_none() {

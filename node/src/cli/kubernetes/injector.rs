@@ -78,7 +78,7 @@ pub async fn run(args: InjectorArgs, shutdown: &ShutdownSignal) -> anyhow::Resul
     let bind = |address: IpAddr| TcpListener::bind((address, args.port));
     let listener = match args.listen_address {
         Some(address) => bind(address),
-        // On Linux the first one takes IPv4, too. A machine without IPv6 needs the second one.
+        // On Linux the IPv6 wildcard accepts IPv4, too. The fallback is for a machine without IPv6.
         None => bind(Ipv6Addr::UNSPECIFIED.into()).or_else(|_| bind(Ipv4Addr::UNSPECIFIED.into())),
     };
     let listener = listener.with_context(|| format!("--port {}", args.port))?;
@@ -109,6 +109,7 @@ pub async fn run(args: InjectorArgs, shutdown: &ShutdownSignal) -> anyhow::Resul
     Ok(0)
 }
 
+/// Serves `POST /inject` and the health check.
 #[derive(Clone)]
 struct InjectorWebhook(Arc<SidecarSettings>);
 
@@ -120,6 +121,7 @@ impl RequestHandler for InjectorWebhook {
 
 impl InjectorWebhook {
     async fn serve_request(&self, request: Request<Incoming>) -> Response<ServedResponse> {
+        let Self(settings) = self;
         let (head, body) = request.into_parts();
         let response = match (head.method.as_str(), head.uri.path()) {
             ("GET", "/healthz") => error::no_content(),
@@ -127,7 +129,7 @@ impl InjectorWebhook {
                 let (body, _until_response) = Body::received(body, head.version, MAX_REVIEW_BYTES);
                 let bytes = body.collect(MAX_REVIEW_BYTES).await;
                 match bytes.map(|bytes| parse_json::<AdmissionReview>(&bytes)) {
-                    Ok(Ok(review)) => error::json(review_pod(review.request, &self.0).to_string()),
+                    Ok(Ok(review)) => error::json(review_pod(review.request, settings).to_string()),
                     Ok(Err(reason)) => error::text(
                         StatusCode::BAD_REQUEST,
                         format!("not an AdmissionReview: {reason}"),

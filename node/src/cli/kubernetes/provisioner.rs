@@ -1,18 +1,19 @@
 //! `callboard provisioner`: generates the chart's tokens and the injector's certificate inside the
 //! cluster.
 //!
-//! The chart renders no Secret, so all its renderings are equal, and no sync can replace or prune a
-//! token. This is a control loop rather than a Job, because a sync may remove the webhook's
-//! `caBundle` at any time, and `kubectl apply` runs no hooks. It generates only what is missing,
-//! and copies the join token into each namespace with apps.
+//! The chart renders no Secret, so all its renderings are equal, and no sync by a tool such as Argo
+//! CD can replace or prune a token. This is a control loop rather than a Job, because a sync may
+//! remove the webhook's `caBundle` at any time, and `kubectl apply` runs no hooks. It generates
+//! only what is missing, and copies the join token, the secret by which a node enters the cluster,
+//! into each namespace with apps.
 //!
 //! It never takes a join token from a namespace with apps, whose users could plant one. So a Secret
 //! that was deleted may return with a new token, which does not fit the running cluster. A
-//! generated token therefore replaces no other.
+//! generated token therefore never overwrites a different token in such a namespace.
 //!
-//! It writes by server-side apply. Unlike a POST, that names its object, so even the right to
-//! create is limited to the chart's own Secrets. A write fails if its Secret has changed since it
-//! was read, so two provisioners agree.
+//! It writes by server-side apply. Unlike a POST, an apply has the object's name in its URL, so
+//! even the right to create is limited to the chart's own Secrets. A write fails if its Secret has
+//! changed since it was read, so two provisioners cannot overwrite each other's tokens.
 //!
 //! Source: "Server-Side Apply" in the documentation of Kubernetes.
 
@@ -73,7 +74,7 @@ pub struct ProvisionerArgs {
 ///
 /// # Errors
 ///
-/// The process runs in no pod, or [`MAX_FAILURES`] passes in a row have failed.
+/// The process does not run in a pod, or [`MAX_FAILURES`] passes in a row have failed.
 pub async fn run(
     args: ProvisionerArgs,
     env: &ProcessEnv,
@@ -98,7 +99,8 @@ pub async fn run(
 struct SecretProvisioner {
     args: ProvisionerArgs,
     access: KubernetesAccess,
-    /// The join token that was last seen in the release's namespace.
+    /// The join token that was last seen in the release's namespace. It is restored if the Secret
+    /// is deleted while this process runs.
     last_join_token: Option<ReleaseJoinToken>,
 }
 
@@ -140,20 +142,24 @@ impl SecretProvisioner {
                 failures < MAX_FAILURES,
                 "the secrets are incomplete after {MAX_FAILURES} attempts"
             );
-            tokio::time::sleep(if was_complete {
+
+            let interval = if was_complete {
                 RECONCILE_INTERVAL
             } else {
                 RETRY_INTERVAL
-            })
-            .await;
+            };
+            tokio::time::sleep(interval).await;
         }
     }
 
-    /// Makes one pass. A namespace with apps that fails does not hold up the others.
+    /// Checks and completes all Secrets once, and returns the errors. A failure in one namespace
+    /// with apps does not hold up the others.
     async fn reconcile(&mut self) -> Vec<anyhow::Error> {
         let mut errors = Vec::new();
-        if let Some(name) = &self.args.injector {
-            errors.extend(self.ensure_certificate(name).await.err());
+        if let Some(name) = &self.args.injector
+            && let Err(error) = self.ensure_certificate(name).await
+        {
+            errors.push(error);
         }
 
         let Some(name) = &self.args.tokens else {
@@ -162,11 +168,9 @@ impl SecretProvisioner {
         match self.ensure_release_tokens(name).await {
             Ok(join_token) => {
                 for namespace in &self.args.app_namespace {
-                    errors.extend(
-                        self.ensure_app_tokens(namespace, name, &join_token)
-                            .await
-                            .err(),
-                    );
+                    if let Err(error) = self.ensure_app_tokens(namespace, name, &join_token).await {
+                        errors.push(error);
+                    }
                 }
                 self.last_join_token = Some(join_token);
             }
@@ -231,6 +235,7 @@ impl SecretProvisioner {
         self.write_with_api_tokens(&secret, data).await
     }
 
+    /// Generates the API token and the app token if `data` lacks them, and writes the Secret.
     async fn write_with_api_tokens(
         &self,
         secret: &ProvisionedSecret,
@@ -271,6 +276,7 @@ impl SecretProvisioner {
             .context("set the caBundle of the webhook")
     }
 
+    /// Makes the API server trust `bundle` when it calls the webhook.
     async fn ensure_ca_bundle(&self, webhook: &str, bundle: &str) -> Result<(), KubernetesError> {
         let name = &self.args.release;
         let path =
@@ -290,6 +296,7 @@ impl SecretProvisioner {
         kubernetes_api::apply(&self.access, &path, &object, REQUEST_TIMEOUT).await
     }
 
+    /// Reads a Secret. One that does not exist is returned without a version and without entries.
     async fn read(&self, namespace: &str, name: &str) -> anyhow::Result<ProvisionedSecret> {
         let path = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
         let object = match kubernetes_api::get(&self.access, &path, REQUEST_TIMEOUT).await {
@@ -327,7 +334,8 @@ impl SecretProvisioner {
             return Ok(());
         }
 
-        // The first label closes the Secret to the secret stores of sidecars.
+        // The secret stores of sidecars refuse a Secret with the first label, so apps cannot read
+        // these tokens through them.
         let labels =
             json!({ "app.kubernetes.io/name": "callboard", RELEASE_LABEL: self.args.release });
         let mut metadata = json!({ "name": secret.name, "labels": labels });
@@ -336,7 +344,8 @@ impl SecretProvisioner {
                 metadata["resourceVersion"] = json!(version);
                 format!("{}?fieldManager={FIELD_MANAGER}&force=true", secret.path)
             }
-            // A unique manager conflicts with any client that has created the Secret meanwhile.
+            // There is no version to compare. With a unique field manager and without `force`, the
+            // write conflicts with any client that has created the Secret meanwhile.
             None => format!(
                 "{}?fieldManager={FIELD_MANAGER}-{}",
                 secret.path,

@@ -1,10 +1,10 @@
-//! Decides what the injector adds to a pod. Pure: the pod and the chart's settings go in, and a
-//! JSON Patch comes out.
+//! Decides what the injector, the admission webhook, adds to a pod. The pod and the chart's
+//! settings go in, and a JSON Patch comes out.
 //!
 //! The node is a native sidecar: an init container that restarts. So it serves before the app
 //! starts, ends after the app, and lets a Job complete. It comes after the pod's own init
-//! containers, which may prepare its volumes. It is a gateway, because its directory ends with the
-//! pod.
+//! containers, which may prepare its volumes. It has the gateway role and holds no replicas,
+//! because its directory is deleted with the pod.
 //!
 //! The node's own code checks the flags that annotations stand for. So a wrong value refuses the
 //! pod with the reason, and does not end in a container that restarts for ever. The patch names
@@ -12,6 +12,8 @@
 //!
 //! `APP_API_TOKEN` has two parts: the Secret of the namespace, and a random text in the pod. Other
 //! apps lack the second part, and users who may only look at pods lack the first.
+//!
+//! `pod` has the pod's types and builds the patch, and `probes` handles health probes.
 //!
 //! Sources: "Sidecar Containers" in the documentation of Kubernetes, and RFC 6902 (JSON Patch).
 
@@ -131,12 +133,8 @@ pub fn inject(
 
     check_fixed_ports(&flags, &mut annotations);
 
-    let metrics_port = launch
-        .config
-        .ports
-        .metrics
-        .is_some()
-        .then(|| port_for(&flags, "metrics-port"));
+    let has_metrics = launch.config.ports.metrics.is_some();
+    let metrics_port = has_metrics.then(|| port_for(&flags, "metrics-port"));
     let ports = container_ports(port_for(&flags, "dapr-internal-grpc-port"), metrics_port);
     let health_port = port_for(&flags, "dapr-public-port");
     let security = security_context(&pod.spec, &mut annotations, &flags, settings);
@@ -248,8 +246,10 @@ fn security_context(
         security.insert("seccompProfile".to_owned(), json!({ "type": kind }));
     }
 
-    // Only the owner of a socket may connect to it.
-    if let Some(user) = app_user(pod).filter(|_| flags.contains_key("unix-domain-socket")) {
+    // Only the owner of a Unix socket may connect to it, so the node must run as the app's user.
+    if flags.contains_key("unix-domain-socket")
+        && let Some(user) = app_user(pod)
+    {
         security.insert("runAsUser".to_owned(), json!(user));
     }
     security
@@ -263,18 +263,13 @@ fn flags_from_annotations(
     let mut flags = BTreeMap::from(FIXED_PORTS.map(|(flag, port)| (flag, port.to_owned())));
     flags.insert("data-dir", format!("{DATA_PATH}/node"));
     for (name, flag) in FLAG_ANNOTATIONS {
-        flags.extend(
-            annotations
-                .text(&format!("dapr.io/{name}"))
-                .map(|value| (flag, value)),
-        );
+        if let Some(value) = annotations.text(&format!("dapr.io/{name}")) {
+            flags.insert(flag, value);
+        }
     }
 
-    if flags
-        .entry("app-id")
-        .or_insert_with(|| pod_name.to_owned())
-        .is_empty()
-    {
+    let app_id = flags.entry("app-id").or_insert_with(|| pod_name.to_owned());
+    if app_id.is_empty() {
         annotations.errors.add(
             "dapr.io/app-id",
             "missing, and the pod has no name that could stand for it",
@@ -291,8 +286,8 @@ fn to_flag_values(flags: &BTreeMap<&'static str, String>) -> FlagValues {
     values
 }
 
-/// Builds the command line of the node. The injector does not check further flags, because these
-/// can name files.
+/// Builds the command line of the node. The extra arguments of the chart and of `callboard/args`
+/// are not validated, because they can name files that only the pod has.
 fn arguments(
     flags: &BTreeMap<&str, String>,
     annotations: &mut PodAnnotations,
@@ -342,7 +337,8 @@ fn add_volumes(
     };
     add_volume("callboard-data", "emptyDir", json!({}), DATA_PATH);
 
-    // A pod waits for files that it has named: they may have the rules that guard its app.
+    // A ConfigMap that the pod names is not optional, so the pod waits for it: it may have the
+    // rules that guard the app.
     let config_map = annotations.text("callboard/resources");
     let files = json!({ "name": config_map.as_deref().unwrap_or(RESOURCE_FILES), "optional": config_map.is_none() });
     add_volume(RESOURCE_FILES, "configMap", files, RESOURCES_PATH);
@@ -417,8 +413,8 @@ fn add_variables(
         let from_annotation = annotations
             .text(&format!("dapr.io/{key}-secret"))
             .map(|secret| secret_variable(name, &secret, "token"));
-        // Both sides need the same token, so one that either side already has takes precedence over
-        // the chart's.
+        // The node and the app need the same token, so one that either of them already has takes
+        // precedence over the chart's.
         let mut existing = node_env.iter().chain(apps.iter().flat_map(|app| &app.env));
         let existing = existing.find(|variable| variable["name"] == name).cloned();
         let token = from_annotation
@@ -430,7 +426,7 @@ fn add_variables(
     }
 
     for app in apps {
-        // First, so that the app's own variables can refer to them.
+        // The added variables come first, so that the app's own variables can refer to them.
         let missing: Vec<Value> = app_env
             .iter()
             .filter(|ours| !has_named(&app.env, &ours["name"]))
@@ -461,20 +457,24 @@ fn node_variables(annotations: &mut PodAnnotations, settings: &SidecarSettings) 
     ];
 
     for variable in annotations.variables() {
-        match has_named(&env, &variable["name"]) {
-            true => annotations.errors.add(
+        if has_named(&env, &variable["name"]) {
+            annotations.errors.add(
                 variable["name"].to_string(),
                 "the node already has this variable",
-            ),
-            false => env.push(variable),
+            );
+        } else {
+            env.push(variable);
         }
     }
     env
 }
 
 /// Lets the node hand its actors over while the app still runs. Returns the `lifecycle` of the
-/// node. The kubelet starts the `preStop` hooks of all containers at once, but sends a sidecar its
-/// signal only after the app has ended.
+/// node.
+///
+/// The kubelet sends a sidecar its signal only after the app has ended, but starts the `preStop`
+/// hooks of all containers at once. So the node's hook stops the node, while the app's hook sleeps
+/// for `seconds`.
 fn add_drain_hooks(apps: &mut [AppContainer], seconds: u32, app_id: &str) -> Value {
     for app in apps {
         app.lifecycle
@@ -508,7 +508,9 @@ fn resources(
         for (kind, amount) in overrides {
             let amounts = resources.entry(format!("{kind}s")).or_default();
             amounts.remove(resource);
-            amounts.extend(amount.map(|amount| (resource.to_owned(), Value::String(amount))));
+            if let Some(amount) = amount {
+                amounts.insert(resource.to_owned(), Value::String(amount));
+            }
         }
     }
     resources

@@ -1,8 +1,8 @@
 //! `--zone-of-kubernetes-node`: takes the node's zone from a label of its machine.
 //!
 //! A pod cannot see the labels of its machine, so the node queries the API server once, at its
-//! start. If it gets no zone, it does not start: the cluster would put several replicas into one
-//! zone. The kubelet then starts it again.
+//! start. If it gets no zone, it does not start: the cluster could otherwise put several replicas
+//! into one zone. The kubelet then starts it again.
 //!
 //! Source: "Well-Known Labels" in the documentation of Kubernetes.
 

@@ -7,6 +7,8 @@ use callboard_config::{AppConfig, AppProtocol, HealthCheck};
 
 use crate::cli::flag_reader::FlagReader;
 
+/// Returns the app's settings, or `None` without an app port. The other flags are read in either
+/// case, so that their errors are reported.
 pub(super) fn app(reader: &mut FlagReader<'_>) -> Option<AppConfig> {
     let port = match reader.flags.text("app-port").map(str::parse::<i64>) {
         None => None,
@@ -94,6 +96,7 @@ fn app_protocol(reader: &mut FlagReader<'_>) -> AppProtocol {
     }
 }
 
+/// Returns the health check, if it is enabled. A number that is not positive means the default.
 fn health(reader: &mut FlagReader<'_>) -> Option<HealthCheck> {
     let default = HealthCheck::default();
     let interval_seconds: i64 = reader.number("app-health-probe-interval", 0);

@@ -52,6 +52,8 @@ pub(super) fn log_settings(reader: &mut FlagReader<'_>, app_id: &str) -> logging
     }
 }
 
+/// Reads the log destinations that `run -f` passes to its nodes. Returns `None` without
+/// `--log-folder`.
 pub(super) fn log_plan(reader: &mut FlagReader<'_>) -> Option<LogPlan> {
     let mut destination =
         |flag, default_destination| match reader.flags.text(flag).map(LogDestination::parse) {

@@ -13,6 +13,8 @@ use crate::cli::flag_reader::FlagReader;
 /// The maximum number of replicas of a partition.
 const MAX_REPLICAS: u32 = 7;
 
+/// Chooses the data directory: a temporary one, the one that the user names, or one under the
+/// user's data root. Nothing is created or locked yet.
 pub(super) fn choose_data_dir(
     reader: &mut FlagReader<'_>,
     cluster: &str,
@@ -58,6 +60,7 @@ pub(super) fn choose_data_dir(
     }
 }
 
+/// Reads the settings with which a new cluster is founded.
 pub(super) fn bootstrap(reader: &mut FlagReader<'_>, role: Option<NodeRole>) -> BootstrapConfig {
     let default = BootstrapConfig::default();
     let partitions = reader.number("partitions", default.partitions);

@@ -1,4 +1,5 @@
-//! Reads a run file, and translates each of its apps to the flags of `run`.
+//! Reads a run file (the `dapr.yaml` of `dapr run -f`), and translates each of its apps to the
+//! flags of `run`.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -55,7 +56,8 @@ const PATH_FLAGS: &[(&str, &[&str], &str)] = &[
     ),
     ("config", &["configFilePath"], ".dapr/config.yaml"),
 ];
-/// Fields that protect something. One that only resembles them is an error, and is not ignored.
+/// Names of fields that matter for security. An unknown field that resembles one of them is an
+/// error, because ignoring a typo would silently remove a protection.
 const SECURITY_FIELDS: [&str; 6] = [
     "configFilePath",
     "configFile",
@@ -92,6 +94,7 @@ pub(super) fn read_limited(input: impl Read) -> anyhow::Result<String> {
     Ok(String::from_utf8(bytes)?)
 }
 
+/// Returns `path`, or the default run file in it if it is a directory.
 pub(super) fn resolve_file(path: &Path) -> PathBuf {
     if path.is_dir() {
         path.join(DEFAULT_FILE)
@@ -115,6 +118,7 @@ pub fn parse_apps(text: &str, base: &Path) -> anyhow::Result<Vec<RunFileApp>> {
     callboard_resources::merge_keys(&mut merged)?;
     let file: Map<String, Value> = serde_yaml_ng::from_value(merged)?;
 
+    // A field that defines a YAML anchor (`field: &name`) is deliberate, whatever its name.
     let is_misspelled = |field: &&String| {
         callboard_resources::resembles(field, "common") && !text.contains(&format!("{field}: &"))
     };
@@ -265,7 +269,10 @@ fn path_flags(
     for (flag, fields, default_path) in PATH_FLAGS {
         let mut resolved = paths_in(app, dir, fields);
         if resolved.is_empty() {
-            resolved.extend(Some(dir.join(default_path)).filter(|path| path.exists()));
+            let default_path = dir.join(default_path);
+            if default_path.exists() {
+                resolved.push(default_path);
+            }
         }
         if resolved.is_empty() {
             resolved = paths_in(common, base, fields);
@@ -301,6 +308,7 @@ fn to_object(value: Option<&Value>) -> Map<String, Value> {
         .unwrap_or_default()
 }
 
+/// Returns the items of a list as text. Any other value counts as a list of one.
 fn to_list(value: &Value) -> Vec<String> {
     value.as_array().map_or_else(
         || vec![to_text(value)],

@@ -1,4 +1,5 @@
-//! Waits after the start of an app of a run file until the next one may start.
+//! Waits until an app of a run file (Dapr's list of apps that run together) responds, so that the
+//! apps start one after the other, in the order of the file.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct AppStart<'a> {
     app: &'a RunFileApp,
     registry: &'a NodeRegistry,
-    /// Pids of nodes that ran before. One of them may have the same app id.
+    /// Pids of the nodes that were already running. One of them may have the same app id, and must
+    /// not be taken for the new node.
     existing_pids: BTreeSet<u32>,
     /// Cancelled when the app's node has ended.
     pub ended: CancellationToken,
@@ -88,7 +90,8 @@ impl<'a> AppStart<'a> {
             if let Some(entry) = running.into_iter().find(is_new_node)
                 && let Ok(endpoint) = ApiEndpoint::parse(&entry.http_address)
                 && let Ok(response) = endpoint.fetch(ApiRequest::get(path)).await
-                // With a pipeline that requires a token, only the node's start can be seen.
+                // If a middleware requires a token, a 401 is all that can be seen. It shows that at
+                // least the node has started.
                 && (response.status.is_success() || response.status == http::StatusCode::UNAUTHORIZED)
             {
                 return entry;

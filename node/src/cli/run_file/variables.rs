@@ -42,13 +42,11 @@ pub fn restore_literals(file: &mut Map<String, Value>, yaml: &str) {
     if let Some(common) = file.get_mut("common") {
         replace_env(common, literals.common);
     }
-    let apps = file
-        .get_mut("apps")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten();
-    apps.zip(literals.apps)
-        .for_each(|(app, literals)| replace_env(app, literals));
+    if let Some(apps) = file.get_mut("apps").and_then(Value::as_array_mut) {
+        for (app, app_literals) in apps.iter_mut().zip(literals.apps) {
+            replace_env(app, app_literals);
+        }
+    }
 }
 
 impl<'de> Deserialize<'de> for LiteralTexts {
@@ -86,7 +84,7 @@ impl<'de> Visitor<'de> for LiteralTextsVisitor {
         let mut map = Map::new();
         while let Some(name) = entries.next_key::<String>()? {
             let value = match name.as_str() {
-                // A merge key has other variables.
+                // The value of YAML's merge key is not a text, but holds further variables.
                 "<<" => entries.next_value::<LiteralTexts>()?.0,
                 _ => entries.next_value::<Option<String>>()?.into(),
             };

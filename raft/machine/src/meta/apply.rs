@@ -8,12 +8,13 @@
 //! - A replica id is given out once: each accepted placement raises `next_replica` above its ids,
 //!   and a new replica must have an id from there on. Only the child of a split has the ids of its
 //!   parent, in a group of its own.
-//! - Every node that holds a replica is in the registry.
+//! - Every node that holds a replica is registered.
 //! - The record of a partition with actors exists from bootstrap or from its split on. Its version
 //!   rises by one with each placement and each split.
-//! - The `settled` version of a row never falls, and never exceeds its `version`.
-//! - The recovery generation never falls, and neither does a node's `node_start` or the version of
-//!   the keys.
+//! - The `settled` version of a placement row (the latest whose replicas are the group's actual
+//!   members) never falls, and never exceeds its `version`.
+//! - The recovery generation (raised when the cluster continues without its majority) never falls,
+//!   and neither does a node's `node_start` or the version of the keys.
 //! - The protocol never falls, and every registered node has it.
 
 use std::collections::BTreeSet;
@@ -206,12 +207,8 @@ impl MetaState {
             return Err(MetaRejection::NodeInUse { node, group });
         }
 
-        Ok(self
-            .nodes
-            .remove(&node)
-            .map(|_| MetaKey::Node(node))
-            .into_iter()
-            .collect())
+        let removed_key = self.nodes.remove(&node).map(|_| MetaKey::Node(node));
+        Ok(removed_key.into_iter().collect())
     }
 
     /// Replaces the replicas in a group's row of the placement table.
@@ -225,8 +222,8 @@ impl MetaState {
 
         let unplaced = PartitionRecord::default();
         let stored = match group {
-            // The registry's group gets its row with its first placement, when all nodes know the
-            // registry.
+            // The group of the service registry has no row from bootstrap. It gets one with its
+            // first placement, when all nodes know the registry.
             GroupId::Partition(PartitionId::REGISTRY) => self
                 .partitions
                 .get(&PartitionId::REGISTRY)
@@ -240,6 +237,7 @@ impl MetaState {
             });
         }
 
+        // Until the row has settled, the replicas of its earlier versions may still be members.
         let mut existing = stored.replicas.clone();
         if !stored.is_settled() {
             existing.extend(&stored.former);

@@ -104,17 +104,18 @@ pub enum MetaCommand {
     BeginSplit {
         /// The parent.
         partition: PartitionId,
-        /// The version of its row plus one. So no move can begin that was planned from the row
-        /// before.
+        /// The version of its row plus one. Raising the version rejects any move that was planned
+        /// from the older row.
         version: u64,
     },
-    /// Completes a split. The child of the running split has an owner, and gets a row like its
-    /// parent's. Repeats are not errors.
+    /// Completes a split. It is sent once the child of the running split has an owner. The child
+    /// gets a row like its parent's. Repeats are not errors.
     FinishSplit {
         /// The new partition.
         child: PartitionId,
     },
-    /// Raises the recovery generation. Repeats are not errors; a lower one is rejected.
+    /// Raises the recovery generation, after the cluster has continued without its majority.
+    /// Repeats are not errors; a lower one is rejected.
     RaiseGeneration {
         /// The generation that the cluster continues with.
         generation: u64,

@@ -1,6 +1,6 @@
-//! The meta state as rows, so that the shell stores only what a command has changed.
+//! The meta state as rows, so that the Raft layer stores only what a command has changed.
 //!
-//! For each key that a command returns, the shell writes the row that [`MetaState::row`] gives, or
+//! For each key that a command returns, that layer writes the row that [`MetaState::row`] gives, or
 //! deletes the row if there is none. [`MetaState::load`] builds the state from all rows, at start
 //! and after a snapshot; [`MetaState::rows`] gives the rows of a snapshot.
 //!
@@ -143,7 +143,8 @@ impl MetaState {
     pub fn row(&self, key: &MetaKey) -> Option<MetaRow> {
         match key {
             MetaKey::Cluster => {
-                let (cluster, settings) = self.cluster.zip(self.settings.clone())?;
+                let cluster = self.cluster?;
+                let settings = self.settings.clone()?;
                 Some(MetaRow::Cluster {
                     cluster,
                     settings,
@@ -166,8 +167,8 @@ impl MetaState {
             } => {
                 let key = (namespace.clone(), actor_type.clone());
                 self.types.get(&key).map(|app_id| MetaRow::Type {
-                    namespace: key.0.clone(),
-                    actor_type: key.1.clone(),
+                    namespace: namespace.clone(),
+                    actor_type: actor_type.clone(),
                     app_id: app_id.clone(),
                 })
             }

@@ -8,7 +8,8 @@
 //!   FinishSplit     the child has committed its first claim, so a majority has its rows. It gets its row
 //! ```
 //!
-//! Each step is in a log, so the next leader continues after a crash. A split is never undone.
+//! The row of a partition is its entry in the placement table. Each step is in a log, so the next
+//! leader continues after a crash. A split is never undone.
 
 use callboard_types::{GroupId, HashRange, PartitionId, PartitionMap};
 
@@ -53,8 +54,10 @@ impl MetaState {
         let table_modulus = self.partition_map().range(range.partition).modulus;
         let recovery_generation = self.recovery_generation;
         if range.modulus < table_modulus {
-            // The leader has not applied the split yet, and this changes nothing. Or a recovery has
-            // chosen an older replica.
+            // The table already shows a split that this leader lacks. Either the leader has not
+            // applied it yet, and this command will be a harmless repeat. Or a recovery has chosen
+            // a replica from before the split, which must give up the child's half without creating
+            // the child again.
             return Some(SplitCommand {
                 modulus: table_modulus,
                 forks: false,
@@ -129,8 +132,9 @@ impl MetaState {
         let row = self.row_mut(GroupId::Partition(parent))?;
         row.is_splitting = false;
 
-        // Not settled: a recovery may have changed the parent's row. No replica is dropped until
-        // the child has compared.
+        // The child's row starts unsettled, because a recovery may have changed the parent's row
+        // since the split. So no replica is dropped until the child has compared its members with
+        // the row.
         let child_row = PartitionRecord {
             version: 1,
             settled: 0,

@@ -1,4 +1,5 @@
-//! The meta state, which every node holds in memory.
+//! What the whole cluster agrees on: settings, nodes, placement table, actor types and secrets. The
+//! meta group replicates it, and every node holds it in memory.
 
 use std::collections::BTreeMap;
 
@@ -190,8 +191,7 @@ impl std::fmt::Debug for ClusterSecret {
     }
 }
 
-/// The whole meta state: small, held in memory on every node, and persisted row by row by the
-/// shell.
+/// The whole meta state: small, held in memory on every node, and persisted row by row.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct MetaState {
     /// The cluster's id. Set at bootstrap, together with `settings` and a record of every
@@ -230,7 +230,8 @@ impl MetaState {
             .any(|record| record.operator_secret.is_some())
     }
 
-    /// Whether names have owners. If any registered node enables this, it applies on all nodes.
+    /// Whether `--name-owners` is in force (see `deploy/docs/owners.md`). If any registered node
+    /// enables this, it applies on all nodes.
     pub fn has_name_owners(&self) -> bool {
         self.nodes.values().any(|record| record.wants_name_owners)
     }

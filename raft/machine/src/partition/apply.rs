@@ -7,12 +7,13 @@
 //!
 //! # Invariants
 //!
-//! - The stored epoch rises by one with each claim, and only then.
+//! - The stored epoch rises by one with each claim (the entry by which a leader becomes the owner),
+//!   and only then.
 //! - A command whose response is neither `Claimed` nor `Done` changes no row but the record of the
 //!   actor's last write. That record keeps a rejection too, so that a repeat of the write gets the
 //!   same rejection. In a batch, this holds for each of its commands.
-//! - Revisions rise with each entry: a claim or a batch raises their offset from the log index, and
-//!   nothing lowers it.
+//! - Revisions (the versions of values, used as ETags) rise with each entry: a claim or a batch
+//!   raises their offset from the log index, and nothing lowers it.
 //! - Only a claim lowers the stored clock. It then has the effect
 //!   [`PartitionEffect::ClockLowered`].
 //!
@@ -131,6 +132,8 @@ fn apply_batch<T: PartitionRows>(
     raise_revisions(tables, index, batch.revision_floor)?;
 
     let mut outcome = ApplyOutcome::without_effects(PartitionResponse::Done);
+    // A companion holds extra rows of an actor, its primary. They must not change if the primary's
+    // own command is rejected.
     let mut rejected_primaries = Vec::new();
     for command in &batch.commands {
         if command.actor.is_companion() && rejected_primaries.contains(&command.actor.primary()) {

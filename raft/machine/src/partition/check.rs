@@ -1,4 +1,5 @@
-//! Size limits that a command must meet before it is proposed.
+//! Size limits that a command must meet before it is proposed. Once committed, a command is applied
+//! whatever its size.
 
 use callboard_types::{ActorKey, ShardKey, marked_namespace, target_namespace};
 
@@ -32,7 +33,8 @@ pub fn check_ops(ops: &[ActorOp]) -> Result<(), LimitExceeded> {
         .iter()
         .filter(|op| matches!(op, ActorOp::Expect { .. }))
         .count();
-    // The owner adds this operation to a command of a restore, which may be full.
+    // The owner adds `ForgetAll` to a command of a restore, which may already be at the limit. So
+    // it does not count.
     let uncounted = usize::from(ops.contains(&ActorOp::Key(KeyOp::ForgetAll)));
 
     check_limit(
@@ -57,6 +59,8 @@ pub fn check_ops(ops: &[ActorOp]) -> Result<(), LimitExceeded> {
 ///
 /// The first part that is too long.
 pub fn check_actor(actor: &ActorKey) -> Result<(), LimitExceeded> {
+    // An actor's event marks and idempotency keys are stored under its namespace plus a suffix. The
+    // suffix does not count.
     let namespace =
         marked_namespace(&actor.namespace).unwrap_or(target_namespace(&actor.namespace));
     check_limit("namespace", namespace.len(), MAX_NAMESPACE_BYTES)?;
@@ -150,7 +154,8 @@ fn check_shard(shard: &ShardKey) -> Result<usize, LimitExceeded> {
     Ok(topic.namespace.len() + topic.pubsub.len() + topic.name.len())
 }
 
-/// Checks a topic operation, and returns the bytes that it carries.
+/// Checks a topic operation, and returns the bytes that it carries. An operation without a consumer
+/// group is checked with an empty name.
 fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
     let (group, bytes) = match op {
         TopicOp::Release { .. } | TopicOp::PurgeDelayed => ("", 0),

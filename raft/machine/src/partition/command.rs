@@ -132,7 +132,7 @@ pub enum ActorOp {
         name: String,
     },
     /// Records that the app has handled an occurrence. Has no effect if the reminder has a
-    /// different version or another occurrence is due.
+    /// different version or a different occurrence is due.
     ReminderFired {
         /// The name of the reminder within the actor.
         name: String,
@@ -294,8 +294,8 @@ fn describe_revision(key: &str, revision: Option<u64>) -> String {
     }
 }
 
-/// A change that an applied entry reports to the shell, in addition to the response. It is the same
-/// on every replica.
+/// A change that an applied entry reports to the node that runs the machine, in addition to the
+/// response. It is the same on every replica.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PartitionEffect {
     /// A claim was applied.
@@ -323,7 +323,7 @@ pub enum PartitionEffect {
         /// The version that is gone. A later one is not affected.
         reminder_version: u64,
     },
-    /// A claim lowered the stored clock, which was ahead by this many microseconds. The shell logs
+    /// A claim lowered the stored clock, which was ahead by this many microseconds. The node logs
     /// and counts it.
     ClockLowered {
         /// The stored clock before the claim, minus the clock of the claim.
@@ -346,6 +346,6 @@ pub enum PartitionEffect {
 pub struct ApplyOutcome {
     /// The response for the proposer.
     pub response: PartitionResponse,
-    /// The effects for the shell, in the order of their operations.
+    /// The effects for the node, in the order of their operations.
     pub effects: Vec<PartitionEffect>,
 }

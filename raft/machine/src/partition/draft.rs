@@ -372,7 +372,7 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
 
 impl ReportedOccurrence<'_> {
     /// Whether this is the reminder's pending occurrence. A result must not change a reminder that
-    /// was registered again or has moved to another occurrence.
+    /// was registered again or has moved to a different occurrence.
     fn is_pending_in(&self, reminder: &StoredReminder) -> bool {
         (reminder.reminder_version, reminder.occurrence) == (self.reminder_version, self.number)
     }
@@ -381,7 +381,7 @@ impl ReportedOccurrence<'_> {
     fn advance(&self, mut reminder: StoredReminder) -> Option<StoredReminder> {
         reminder.due = self.next?;
         reminder.occurrence = reminder.occurrence.saturating_add(1);
-        // The number of a firing never falls.
+        // The number of a firing includes `skipped` and must never fall, so keep the higher count.
         reminder.skipped = reminder.skipped.max(self.skipped);
         Some(reminder)
     }
@@ -401,6 +401,8 @@ impl CommandWrites {
             tables.delete_last_write(actor)?;
         }
 
+        // A restore writes a topic's shard as plain state rows. The owner must still learn that the
+        // shard has changed.
         let mut restore_effect = None;
         for (key, value) in self.state {
             restore_effect =
@@ -465,7 +467,8 @@ fn write_reminders<T: PartitionRows>(
     Ok(effects)
 }
 
-/// Stores dropped firings, keeping only the newest [`limits::MAX_DROPPED_FIRINGS`] rows of the partition.
+/// Stores dropped firings, keeping only the newest [`limits::MAX_DROPPED_FIRINGS`] rows of the
+/// partition.
 fn push_dropped<T: PartitionRows>(
     tables: &mut T,
     index: u64,

@@ -1,7 +1,7 @@
 //! Restore holds, which give a restore exclusive use of the data that it covers.
 //!
-//!  Each partition has the hold in its own log, so
-//! the hold survives crashes and moves, and every write is either before it or refused.
+//! Each partition has the hold in its own log, so the hold survives crashes and moves, and every
+//! write is either before it or refused.
 //!
 //! Each run of a restore has a higher number, which is its fencing token: late requests of a run
 //! that was replaced or abandoned change nothing.
@@ -42,8 +42,8 @@ pub enum HoldScope {
 }
 
 impl RestoreHold {
-    /// Whether clients may neither read nor call this actor or bucket. Idempotency keys and
-    /// companions belong to their actor.
+    /// Whether clients may neither read nor call this actor, or this bucket of a state store.
+    /// Idempotency keys and companions belong to their actor.
     pub fn covers(&self, actor: &ActorKey) -> bool {
         match &self.scope {
             HoldScope::Released => false,
@@ -94,6 +94,7 @@ impl RestoreHold {
 
     /// Whether the restore `run` may load rows into the actor. An import passes `None`.
     pub fn admits(&self, run: Option<u64>, actor: &ActorKey) -> bool {
+        // Held rows are open only to the run that holds them, and other rows only to imports.
         run == self.covers(actor).then_some(self.run)
     }
 

@@ -63,7 +63,7 @@ pub enum KeyRefusal {
          large to keep"
     )]
     Repeated = 1,
-    /// Another request has used the key.
+    /// A different request has used the key.
     #[error("this idempotency key was used for another request, or with other credentials")]
     Reused = 2,
     /// The actor or shard is at its limit.
@@ -151,7 +151,8 @@ impl KeyUsage {
 
     /// Counts one key and its response in the period that contains `expires_at`.
     pub(super) fn add(&mut self, expires_at: Timestamp, window_micros: u64, response_bytes: u64) {
-        // With powers of two, nodes that have different windows share most ends of periods.
+        // Round up to the last microsecond of the period. Its length is a power of two, so that
+        // nodes with different windows share most ends of periods.
         let period = (window_micros / PERIODS).next_power_of_two();
         let end = Timestamp::from_micros(expires_at.as_micros() | (period - 1).cast_signed());
 

@@ -76,6 +76,7 @@ impl KeyDraft {
             StateValue {
                 value,
                 expires_at: Some(expires_at),
+                // `write` sets the revision.
                 revision: 0,
             },
         );

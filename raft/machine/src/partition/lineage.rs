@@ -14,7 +14,8 @@ use callboard_types::{AncestorEpoch, Epoch, HashRange, PartitionId};
 /// between two of its epochs. A repeat changes nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SplitCommand {
-    /// The modulus of both halves.
+    /// The modulus of both halves: a partition has the keys whose hashes leave one remainder by it.
+    /// Each split doubles it.
     pub modulus: u32,
     /// Whether the other half becomes the child. False only after a recovery, if the child exists
     /// already.
@@ -29,7 +30,7 @@ pub struct PartitionLineage {
     /// The current [`HashRange::modulus`], or `None` if the partition still has its initial range.
     pub modulus: Option<u32>,
     /// The last epoch before its latest split. Commands of that epoch may be for actors of the
-    /// other half.
+    /// other half, so they are refused.
     pub ended_epoch: Epoch,
     /// The entry of its parent's log after which its own log begins. `None` if it has no parent.
     pub forked_at: Option<u64>,
@@ -38,8 +39,8 @@ pub struct PartitionLineage {
 }
 
 impl PartitionLineage {
-    /// Returns the hash range of `partition`, which has this lineage. Returns `None` if there was
-    /// no split, so that it stores no rows outside its range.
+    /// Returns the hash range of `partition`, which has this lineage. Returns `None` if it has
+    /// never split: it then stores no rows outside its range, and none need filtering out.
     pub fn range(&self, partition: PartitionId) -> Option<HashRange> {
         self.modulus.map(|modulus| HashRange { partition, modulus })
     }

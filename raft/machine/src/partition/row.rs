@@ -92,7 +92,8 @@ pub struct DroppedFiring {
     pub data: Option<Bytes>,
 }
 
-/// The key of an [intent](super::ActorOp::Intent).
+/// The key of an [intent](super::ActorOp::Intent), the record of a write that an owner holds only
+/// in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IntentId {
     /// The epoch whose owner holds the write.

@@ -1,9 +1,9 @@
-//! The tables of a partition as the machine uses them: typed rows behind a trait that the shell
-//! implements.
+//! The tables of a partition as the machine uses them: typed rows behind a trait, which keeps I/O
+//! out of this crate.
 //!
-//! The trait defines the rows and the meaning of a write; the shell decides how rows are encoded,
-//! indexed and stored. Expired values are ordinary rows until the shell removes them: they may be
-//! overwritten and deleted, and only reads hide them, by [`super::is_visible`].
+//! The trait defines the rows and the meaning of a write; the implementation decides how rows are
+//! encoded, indexed and stored. Expired values are ordinary rows until the store removes them: they
+//! may be overwritten and deleted, and only reads hide them, by [`super::is_visible`].
 
 use std::ops::Range;
 
@@ -177,7 +177,7 @@ pub trait PartitionRows {
 
     /// Returns the record of the actor's last write.
     ///
-    /// Returns `None` if the actor has made no numbered write, or the shell has forgotten it after
+    /// Returns `None` if the actor has made no numbered write, or the store has forgotten it after
     /// many entries.
     ///
     /// # Errors

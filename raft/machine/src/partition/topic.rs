@@ -4,6 +4,12 @@
 //! any partition. Its rows are state rows under `ShardKey::storage_key`. The owner of the partition
 //! decides what to deliver and when; this module only keeps what must survive a crash.
 //!
+//! A group's *cursor* is its first unacknowledged position. An event is *parked* when a group has
+//! given up on it, and *retained* when it stays although all groups have passed it.
+//!
+//! `op` has the operations, `row` the main rows, and `codec` their bytes. `delayed` adds events
+//! that are not due yet, `history` seeks and dead letters, and `terms` the options of groups.
+//!
 //! # Invariants
 //!
 //! - A position is assigned only once. The stored events have no gap.

@@ -3,6 +3,13 @@
 //! Each operation sees the changes of the earlier ones. A publish that fits reads and writes the
 //! head, and writes its events; it reads nothing else. A row that cannot be decoded counts as
 //! absent, because `apply` must not fail.
+//!
+//! A shard's *head* is the row with its position range and counters. An actor's *mark* names the
+//! latest event that it has handled.
+//!
+//! The operations are in `events` (publish, trim), `delay` (delayed events), `groups` (cursors,
+//! parked events), `seek`, `bindings` (subscriptions for actors) and `copies` (dead letters,
+//! redeliveries).
 
 mod bindings;
 mod copies;
@@ -184,7 +191,8 @@ impl TopicDraft {
             TopicOp::Seen { .. } => {}
         }
 
-        // The operation may have moved a cursor back.
+        // The operation may have moved a cursor back to retained events, which are then needed
+        // again.
         ShardEdit::open(tables, &mut self.shards, shard, command.now, self.revision)?
             .unretain_needed()?;
         Ok(Ok(()))
@@ -284,12 +292,13 @@ impl ShardWrites {
         );
 
         let head_changed = head != before;
+        // A shard also gets its head when the first group joins it.
         if head_changed || (stored_head.is_none() && rows.contains_key(JOINED_KEY)) {
             rows.insert(HEAD_KEY.to_owned(), Some(head.to_row()));
         }
         if stored_head.is_none() && rows.contains_key(HEAD_KEY) {
-            // An interrupted restore may have left cursors without their head. They must not
-            // count.
+            // An interrupted restore may have left cursors without their head. Delete their list,
+            // so that they do not come to life with the new head.
             rows.entry(JOINED_KEY.to_owned()).or_insert(None);
         }
         rows.extend(

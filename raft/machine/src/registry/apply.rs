@@ -60,7 +60,7 @@ pub trait RegistryRows {
         response: &Bytes,
     ) -> Result<(), Self::Error>;
     /// Forgets outcomes of entries before log index `before`: at least one if there is any; two are
-    /// enough.
+    /// enough, because each entry adds at most one.
     ///
     /// # Errors
     ///

@@ -12,6 +12,7 @@ use callboard_types::{NodeId, PartitionId};
 use super::{secret_from_disk, secret_to_disk};
 use crate::convert::{FromDisk, Invalid, ReadAs, Stored, ToDisk, corrupt, required};
 
+// The numbers of the tables. They are part of the disk format.
 const CLUSTER: u8 = 1;
 const NODE: u8 = 2;
 const PARTITION: u8 = 3;

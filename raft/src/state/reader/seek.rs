@@ -186,7 +186,8 @@ impl VisibleKeys {
         if is_visible(&head, self.clock) {
             self.has_more = self.keys.len() == self.max;
             if !self.has_more {
-                self.keys.push(keyspace::parse_actor_state(key)?.2);
+                let (_, _, state_key) = keyspace::parse_actor_state(key)?;
+                self.keys.push(state_key);
             }
         }
         Ok(!self.has_more)
@@ -205,7 +206,7 @@ struct TableKeyLayout {
 
 static STATE: TableKeyLayout = TableKeyLayout {
     table: StateTable::State,
-    parse_actor: |key| Ok(keyspace::parse_actor_state(key)?.1),
+    parse_actor: |key| keyspace::parse_actor_state(key).map(|(_, actor, _)| actor),
     namespace_range: keyspace::namespace_range,
     type_range: keyspace::type_range,
     actor_range: keyspace::actor_range,
@@ -213,7 +214,7 @@ static STATE: TableKeyLayout = TableKeyLayout {
 
 static REMINDERS: TableKeyLayout = TableKeyLayout {
     table: StateTable::Reminder,
-    parse_actor: |key| Ok(keyspace::parse_reminder(key)?.1),
+    parse_actor: |key| keyspace::parse_reminder(key).map(|(_, actor, _)| actor),
     namespace_range: keyspace::namespace_reminders_range,
     type_range: keyspace::type_reminders_range,
     actor_range: keyspace::actor_reminders_range,

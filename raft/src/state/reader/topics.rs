@@ -1,4 +1,8 @@
 //! Reads of the shards of topics, of the registered consumer groups, and of the marks of actors.
+//!
+//! A shard is a numbered sequence of events, and its *head* has its position range and counters. An
+//! actor's *mark* has the *stamp* (revision and position) of the latest event that it has handled.
+//! `callboard_machine::partition::topic` defines these rows.
 
 use bytes::Bytes;
 use callboard_machine::partition::topic::{
@@ -126,6 +130,7 @@ impl PartitionReader {
         let last = key(end - 1);
         let mut rows = Vec::new();
         let mut bytes = 0;
+        // A row of several events has the key of its last one, so the scan may have to pass `end`.
         self.checked_db()?.visit(
             StateTable::State,
             key(from)..keyspace::after(&key(batch_end(end - 1))),

@@ -1,4 +1,8 @@
-//! The methods of the simulated app's actors, and their calls back to the node.
+//! The methods of the simulated app's actors, and their calls back to the node. They report each
+//! value that they read or write to the `history`, which checks that no write is lost or forked.
+//!
+//! A handler is an *orphan* once the node that called it has restarted. Its *context* is the header
+//! that tells the node to which turn a call belongs; only some SDKs pass it on.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,6 +28,7 @@ const REENTRANCY_ID: &str = "dapr-reentrancy-id";
 /// The handler of one request from the node to an actor.
 pub(super) struct ActorHandler {
     pub(super) app: Arc<SimApp>,
+    /// How many times the node had been started when it called this handler.
     pub(super) incarnation: usize,
     pub(super) actor: String,
     pub(super) headers: HeaderMap,
@@ -53,7 +58,7 @@ impl ActorHandler {
     /// which may be after a write.
     async fn run(self, method: String) -> Option<Value> {
         let (app, world) = (&self.app, &self.app.world);
-        // The request may wait before the app reads it.
+        // Simulates the time that the request may wait before the app reads it.
         app.simulate_work().await;
         tracing::debug!(
             "app {} begins {}/{method} {}",
@@ -94,7 +99,8 @@ impl ActorHandler {
             ("remind", name) => {
                 let occurrence = self.header("callboard-reminder-occurrence")?.parse().ok()?;
                 world.check(|history| history.record_firing(name, occurrence, now()));
-                (!world.with_rng(|rng| rng.one_in(12))).then_some(Value::Null)
+                let fails = world.with_rng(|rng| rng.one_in(12));
+                (!fails).then_some(Value::Null)
             }
             _ => None,
         }
@@ -166,7 +172,9 @@ impl ActorHandler {
         }
         self.app.simulate_work().await;
         let old = instance.and_then(|instance| *instance.lock());
-        if let Some(old) = old.filter(|_| self.app.world.with_rng(|rng| rng.one_in(4))) {
+        if let Some(old) = old
+            && self.app.world.with_rng(|rng| rng.one_in(4))
+        {
             self.write(old).await;
         }
         Some(Value::Null)
@@ -200,9 +208,10 @@ impl ActorHandler {
             "operation": "upsert",
             "request": { "key": request.to_string(), "value": new },
         }]);
-        self.save(operations)
-            .await
-            .filter(|response| response.status == 204)?;
+        let response = self.save(operations).await?;
+        if response.status != 204 {
+            return None;
+        }
         instance.lock().insert(request, new);
         if let Some(batch) = world.events.lock().increments.get_mut(request) {
             batch.written = batch.written.max(new);
@@ -240,7 +249,9 @@ impl ActorHandler {
             self.actor
         );
 
-        response.filter(|response| response.status == 204)?;
+        if response?.status != 204 {
+            return None;
+        }
         self.observe(0, new);
         Some(new)
     }
@@ -259,6 +270,7 @@ impl ActorHandler {
         let world = &self.app.world;
         let name = format!("r{}", self.body["call"]);
         let number = self.body["call"].as_u64()?;
+        // The schedule varies with the number of the call.
         let due_millis = number * 37 % 1_500;
         let period = 1 + number % 2;
         let repeats = 1 + number % 3;
@@ -275,9 +287,12 @@ impl ActorHandler {
         world.history(|history| history.plan_reminder(&name, schedule));
 
         let reminder = json!({ "dueTime": format!("{due_millis}ms"), "period": format!("R{repeats}/PT{period}S") });
-        self.call_node("POST", &format!("reminders/{name}"), None, reminder)
-            .await
-            .filter(|response| response.status == 204)?;
+        let response = self
+            .call_node("POST", &format!("reminders/{name}"), None, reminder)
+            .await?;
+        if response.status != 204 {
+            return None;
+        }
         if !world.plan.commits_at_turn_end {
             world.history(|history| history.confirm_reminder(&name));
         }
@@ -290,9 +305,10 @@ impl ActorHandler {
 
     /// The header that names this turn, if the SDK passes it on.
     fn context(&self) -> Option<(&str, &str)> {
-        let context = self
-            .header(TRACEPARENT)
-            .filter(|_| self.app.world.plan.passes_context)?;
+        if !self.app.world.plan.passes_context {
+            return None;
+        }
+        let context = self.header(TRACEPARENT)?;
         Some((TRACEPARENT, context))
     }
 
@@ -324,7 +340,8 @@ impl ActorHandler {
     }
 
     fn has_given_up(&self) -> bool {
-        // The node's clock may be fast.
+        // Without a context, an orphan must stop before the node's orphan timeout. A quarter of it
+        // is left as a margin, because the node's clock may be fast.
         let max_lifetime = if self.app.world.plan.passes_context {
             MAX_ORPHAN_LIFETIME
         } else {

@@ -1,7 +1,8 @@
-//! The disk of each machine: the product's engine in memory, and the time that a sync takes.
+//! The disk of each simulated machine: the product's in-memory storage engine, and the time that a
+//! sync takes.
 //!
-//! The engine gives up reads and flushes by itself, as RocksDB does. The plan of a run says how
-//! often.
+//! Like RocksDB, the engine sometimes gives up a read that would block, and sometimes flushes
+//! without being asked. The plan of a run says how often.
 //!
 //! The small files of a data directory are real ones. They are never lost.
 
@@ -63,7 +64,8 @@ impl Disk {
 
     /// Commits the batch that is being synced. Returns whether there was one.
     pub fn commit(&mut self) -> bool {
-        let Some((committer, (batch, _))) = self.committer.as_ref().zip(self.syncing.take()) else {
+        let syncing = self.syncing.take();
+        let (Some(committer), Some((batch, _))) = (&self.committer, syncing) else {
             return false;
         };
         assert!(
@@ -84,8 +86,8 @@ pub struct CurrentDisk;
 
 impl SimulatedEngine for CurrentDisk {
     fn open(&self, dir: &Path) -> Result<StorePair, Error> {
-        // The product and operators remove or rename the directories of a store. Then the next
-        // store is empty.
+        // The data is in memory, but the product and operators remove or rename the real
+        // directories of a store. So a missing directory means that the store must begin empty.
         let is_new = std::fs::create_dir(dir.join("state")).is_ok();
         Ok(with(current(), |disk| {
             if is_new {

@@ -1,7 +1,7 @@
 //! Replaces `clock_gettime(3)` and `getrandom(3)` of the C library in this program.
 //!
 //! tokio, openraft, hyper, chitchat and every hash map read clocks and draw random numbers. All
-//! those calls arrive here.
+//! those calls arrive here, which makes a run depend only on its seed.
 
 #![allow(unsafe_code)]
 
@@ -52,7 +52,7 @@ extern "C" fn clock_gettime(clock: c_int, time: &mut Timespec) -> c_int {
             tv_nsec: micros % 1_000_000 * 1_000,
         }
     } else {
-        // rustix calls the kernel without the C library.
+        // rustix calls the kernel without the C library, so this does not recurse.
         rustix::time::clock_gettime(real)
     };
     0

@@ -1,4 +1,6 @@
-//! TCP and UDP between machines and on their loopbacks, with delays and firewalls.
+//! The simulated network: TCP and UDP between machines and on their loopbacks, with delays and
+//! firewalls. It lives in memory, so that the seed alone decides what arrives when. `sockets` has
+//! the handles through which programs use it.
 //!
 //! TCP loses nothing: what a firewall holds back arrives when the rule is gone, as after a
 //! retransmission.
@@ -27,12 +29,18 @@ const MAX_QUEUED_DATAGRAMS: usize = 256;
 /// Linux repeats a SYN after this time.
 const SYN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// The sides of a connection, as indexes into its arrays. `1 - side` is the opposite side.
+const CLIENT: usize = 0;
+const SERVER: usize = 1;
+
 static NETWORK: LazyLock<Mutex<Network>> = LazyLock::new(Mutex::default);
 
+/// Locks the one network that all machines share.
 pub fn state() -> MutexGuard<'static, Network> {
     NETWORK.lock()
 }
 
+/// Returns the address of a machine: 10.0.0.1 for machine 0, and so on.
 pub fn ip(host: Host) -> IpAddr {
     Ipv4Addr::from_bits(Ipv4Addr::new(10, 0, 0, 1).to_bits() + host as u32).into()
 }
@@ -70,11 +78,14 @@ pub struct Network {
     pub jitter: Duration,
     /// Whether some connections to an app take long to open.
     pub has_slow_apps: bool,
-    /// A hash of every byte that was sent, and of its time.
+    /// A hash of every byte that was sent, and of its time. Two runs of one seed must give the same
+    /// hash.
     pub digest: u64,
     rng: Random,
     last_id: u64,
+    /// The listening TCP ports. Each queues the id and the client address of new connections.
     ports: BTreeMap<(Host, u16), Port<(u64, SocketAddr)>>,
+    /// The UDP ports. Each queues datagrams with the address of their sender.
     datagram_ports: BTreeMap<(Host, u16), Port<(Bytes, SocketAddr)>>,
     connections: BTreeMap<u64, Connection>,
     /// The connections that have something in flight.
@@ -86,15 +97,16 @@ pub struct Network {
 /// A bound port with its queue of incoming connections or datagrams.
 struct Port<T> {
     id: u64,
-    /// The machine whose node has bound the port, or [`OUTSIDE`].
+    /// The machine whose node has bound the port, or [`OUTSIDE`] if an app or a client has.
     owner: Host,
     queue: VecDeque<T>,
     reader: Option<Waker>,
 }
 
-/// A TCP connection. In each array, side 0 is the client and side 1 the server.
+/// A TCP connection. Each array is indexed by side: `CLIENT` or `SERVER`.
 struct Connection {
     hosts: [Host; 2],
+    /// Who holds each side, as in `Port::owner`. The end of a node closes only its own sides.
     owners: [Host; 2],
     /// What each side sends.
     pipes: [Pipe; 2],
@@ -108,7 +120,9 @@ struct Pipe {
     in_flight: VecDeque<(Duration, Bytes)>,
     arrived: VecDeque<Bytes>,
     unread_bytes: usize,
+    /// Whether the writer has sent the end of the stream.
     is_shut: bool,
+    /// Whether the end of the stream has reached the reader's machine.
     has_ended: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -149,21 +163,29 @@ impl Network {
             let Some(Connection { hosts, pipes, .. }) = connections.get_mut(id) else {
                 return false;
             };
-            let route = (hosts[0], hosts[1]);
+            let route = (hosts[CLIENT], hosts[SERVER]);
             if has_power(route) && (firewall.keeps_open || !firewall.tcp.contains(&route)) {
                 pipes.iter_mut().for_each(Pipe::deliver);
             }
             pipes.iter().any(|pipe| !pipe.in_flight.is_empty())
         });
 
-        while let Some(next) = datagrams.first_entry().filter(|next| next.key().0 <= now()) {
+        while let Some(next) = datagrams.first_entry() {
+            let (arrives_at, _id) = *next.key();
+            if arrives_at > now() {
+                break;
+            }
+
             let Datagram { from, to, bytes } = next.remove();
-            let passes = has_power((from.0, to.0)) && !firewall.udp.contains(&(from.0, to.0));
-            if let Some(port) = datagram_ports
-                .get_mut(&to)
-                .filter(|port| passes && port.queue.len() < MAX_QUEUED_DATAGRAMS)
+            let (from_host, from_port) = from;
+            let (to_host, _) = to;
+            let route = (from_host, to_host);
+            if has_power(route)
+                && !firewall.udp.contains(&route)
+                && let Some(port) = datagram_ports.get_mut(&to)
+                && port.queue.len() < MAX_QUEUED_DATAGRAMS
             {
-                port.push((bytes, (ip(from.0), from.1).into()));
+                port.push((bytes, (ip(from_host), from_port).into()));
             }
         }
     }
@@ -176,14 +198,14 @@ impl Network {
         let ends = self
             .connections
             .iter()
-            .flat_map(|(id, connection)| [0, 1].map(|side| (*id, side, connection)));
+            .flat_map(|(id, connection)| [CLIENT, SERVER].map(|side| (*id, side, connection)));
         let owned: Vec<_> = ends
             .filter(|(_, side, connection)| connection.owners[*side] == owner)
             .map(|(id, side, _)| (id, side))
             .collect();
-        owned
-            .into_iter()
-            .for_each(|(id, side)| self.close(id, side));
+        for (id, side) in owned {
+            self.close(id, side);
+        }
     }
 
     fn next_id(&mut self) -> u64 {
@@ -191,6 +213,7 @@ impl Network {
         self.last_id
     }
 
+    /// Draws the latency of one message.
     fn delay(&mut self, from: Host, to: Host) -> Duration {
         if from == to {
             return Duration::ZERO;
@@ -263,13 +286,14 @@ impl Network {
             return None;
         }
         if self.firewall.tcp.contains(&(from, to)) {
-            return refused.filter(|_| self.firewall.rejects);
+            return if self.firewall.rejects { refused } else { None };
         }
 
         let id = self.next_id();
         let Some(port) = self.ports.get_mut(&(to, address.port())) else {
             return refused;
         };
+        // The client's port is in the ephemeral range of Linux, below those of `allocate_port`.
         let local = SocketAddr::new(
             if from == to { address.ip() } else { ip(from) },
             32_768 + (id % 28_000) as u16,
@@ -287,7 +311,11 @@ impl Network {
                 is_closed: [false; 2],
             },
         );
-        Some(Ok(SimStream { id, side: 0, local }))
+        Some(Ok(SimStream {
+            id,
+            side: CLIENT,
+            local,
+        }))
     }
 
     /// Returns the key and the id for a new port. Port 0 stands for an ephemeral one.
@@ -350,6 +378,7 @@ impl Pipe {
     }
 }
 
+/// Opens a TCP connection. It retries for as long as the SYN gets no response.
 pub async fn connect(from: Host, address: SocketAddr) -> io::Result<SimStream> {
     let delay = {
         let mut network = state();
@@ -388,6 +417,7 @@ pub fn listen(host: Host, address: SocketAddr) -> io::Result<SimListener> {
     })
 }
 
+/// Binds a UDP port.
 pub fn bind(host: Host, address: SocketAddr) -> io::Result<SimDatagrams> {
     let mut network = state();
     let (key, id) = network.allocate_port(host, address)?;

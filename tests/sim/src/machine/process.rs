@@ -1,4 +1,6 @@
-//! A simulated process: a single-threaded runtime that runs only when the simulation steps it.
+//! A simulated process: a single-threaded runtime that runs only when the simulation steps it. So
+//! the scheduler of the operating system has no say in the order of events, and a seed can be
+//! replayed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +68,7 @@ impl<T> Process<T> {
 
         loop {
             let ended = runtime.block_on(async {
-                // The runtime fires the timers that are due.
+                // Yield first, so that the runtime fires the timers that are due.
                 tokio::task::yield_now().await;
                 tokio::select! {
                     biased;
@@ -74,7 +76,9 @@ impl<T> Process<T> {
                     () = idle.notified() => None,
                 }
             });
-            if !blocking.run_waiting() || ended.is_some() {
+            // Blocking work may have woken tasks, which then need another round.
+            let has_run_blocking_work = blocking.run_waiting();
+            if !has_run_blocking_work || ended.is_some() {
                 return ended;
             }
         }
@@ -97,7 +101,7 @@ impl<T> Drop for Process<T> {
 /// race.
 ///
 /// The thread ends as soon as it has no work. So the runtime spawns one whenever there is new work,
-/// and first calls `thread_name_fn`.
+/// and first calls `thread_name_fn`. That call is how the gate learns that work is waiting.
 #[derive(Default)]
 struct BlockingGate {
     state: Mutex<GateState>,
@@ -111,6 +115,7 @@ struct GateState {
 }
 
 impl BlockingGate {
+    /// Notes that the runtime is spawning the thread, and returns the thread's name.
     fn record_spawn(&self) -> String {
         self.state.lock().has_thread = true;
         "blocking".to_owned()

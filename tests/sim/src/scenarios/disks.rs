@@ -10,7 +10,7 @@ use crate::cluster::{ProcessEnd, SimCluster, singleton_groups};
 use crate::faults::{Fault, restart};
 use crate::machine::{Host, disk};
 
-/// The sync of one node never returns. The others serve, and the status does not count its
+/// The fsync of one node never returns. The others serve, and the status does not count its
 /// replicas.
 pub(super) fn hanging_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let host = *cluster
@@ -48,7 +48,7 @@ pub(super) fn hanging_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict 
     Ok(())
 }
 
-/// The disk of one node fails. Calls may fail meanwhile, and the node may end, but no acknowledged
+/// The disk of one node fails. Calls may fail meanwhile, and the node may exit, but no acknowledged
 /// write is lost.
 ///
 /// After I/O errors, an operator repairs the disk and restarts the node. A node with corrupt data
@@ -97,7 +97,7 @@ pub(super) fn failing_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict 
 }
 
 /// A and C acknowledge writes without B. C loses them with the end of its log, and starts with B
-/// before A.
+/// before A. B and C then are a majority that lacks those writes, which must survive nevertheless.
 pub(super) fn lost_end_of_log(cluster: &mut SimCluster) -> Verdict {
     let world = cluster.world.clone();
     let first = world.with_rng(|rng| rng.below(3)) as Host;
@@ -119,20 +119,22 @@ pub(super) fn lost_end_of_log(cluster: &mut SimCluster) -> Verdict {
         "without one node",
     )?;
     cluster.run_for(world.with_rng(|rng| rng.millis(0, 500)))?;
-    [a, c]
-        .into_iter()
-        .for_each(|host| cluster.end(host, ProcessEnd::Kill));
+    for host in [a, c] {
+        cluster.end(host, ProcessEnd::Kill);
+    }
     disk::with(c, |disk| disk.stores.lose_log_since(&checkpoint));
 
     cluster.machines[c].may_reset = true;
-    [b, c].into_iter().for_each(|host| restart(cluster, host));
+    for host in [b, c] {
+        restart(cluster, host);
+    }
     cluster.run_for(world.with_rng(|rng| rng.millis(4_000, 8_000)))?;
     restart(cluster, a);
     Ok(())
 }
 
 /// The node that bootstrapped the cluster starts with an empty disk, and its old flags. It must
-/// serve no call from a second cluster. Then its operator gives it `--join`.
+/// not found a second cluster and serve calls from it. Then its operator gives it `--join`.
 pub(super) fn empty_founder(cluster: &mut SimCluster) -> Verdict {
     cluster.end(0, ProcessEnd::PowerCut);
     std::fs::remove_dir_all(SimCluster::data_dir(0)).expect("remove a data directory");
@@ -156,7 +158,8 @@ pub(super) fn lost_majority(cluster: &mut SimCluster) -> Verdict {
     let survivor = world.with_rng(|rng| rng.below(3)) as Host;
     let lost = [(survivor + 1) % 3, (survivor + 2) % 3];
 
-    // A recovery may lose the last writes. Without calls, every replica gets them.
+    // A recovery may lose the last writes, which the checks would report. So pause the clients and
+    // wait until the actors are idle: then every replica has every write.
     let client_hosts = std::mem::take(&mut *world.client_hosts.lock());
     cluster.run_for(seconds(1))?;
     let is_quiet = |cluster: &SimCluster| {
@@ -167,8 +170,9 @@ pub(super) fn lost_majority(cluster: &mut SimCluster) -> Verdict {
     cluster.run_until(seconds(20), is_quiet)?;
     cluster.run_for(world.plan.idle_timeout + seconds(2))?;
 
-    lost.into_iter()
-        .for_each(|host| cluster.end(host, ProcessEnd::PowerCut));
+    for host in lost {
+        cluster.end(host, ProcessEnd::PowerCut);
+    }
     *world.client_hosts.lock() = client_hosts;
     cluster.run_for(DETECTION_TIME)?;
 

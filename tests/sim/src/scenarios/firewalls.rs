@@ -40,6 +40,7 @@ pub(super) fn closed_ports(cluster: &SimCluster, hosts: &[Host], closed: u16) ->
             .enumerate()
             .filter(move |(bit, _)| bits >> bit & 1 == 1)
     };
+    // Three nodes have six directed pairs, so TCP and UDP take six bits each.
     let [tcp, udp] =
         [closed, closed >> 6].map(|bits| closed_by(bits).map(|(_, pair)| pair).collect());
     Firewall {
@@ -79,9 +80,10 @@ pub(super) fn network_partition(
         let has_false_report =
             faults::pairs(hosts).any(|pair| is_reported(pair) && !firewall.tcp.contains(&pair));
         let is_report_missing = majority.len() == hosts.len()
-            && match firewall.tcp.is_empty() {
-                true => !firewall.udp.is_empty() && !problems.contains("UDP"),
-                false => !firewall.keeps_open && !faults::pairs(hosts).any(is_reported),
+            && if firewall.tcp.is_empty() {
+                !firewall.udp.is_empty() && !problems.contains("UDP")
+            } else {
+                !firewall.keeps_open && !faults::pairs(hosts).any(is_reported)
             };
         if status["partitions"]["withoutQuorum"] != serde_json::json!([])
             || has_false_report

@@ -2,8 +2,9 @@
 //!
 //! An activation gets its number before any request reaches the app. The number is unique within
 //! the partition and epoch. The activation is *opened* once a request may have reached the app.
-//! From then on only a `DELETE`, or proof that the app is gone, ends it. An activation that was
-//! never opened has no instance in an app, so it needs no `DELETE`.
+//! From then on only a `DELETE`, which tells the app to deactivate the actor, or proof that the app
+//! is gone, ends it. An activation that was never opened has no instance in an app, so it needs no
+//! `DELETE`.
 //!
 //! The idle deadline is the start of the last turn plus the type's idle timeout. It applies only to
 //! an actor without a running turn: if a turn takes longer than the timeout, the activation is idle
@@ -36,12 +37,12 @@ pub enum EndReason {
     Moved,
     /// The host or its app was lost while a turn ran.
     HostLost,
-    /// The outcome of a write is unknown, or held writes are lost: the app's cached state may
-    /// differ from the store.
+    /// The outcome of a write is unknown, or writes that were buffered for the end of a turn are
+    /// lost: the app's cached state may differ from the store.
     WriteUnknown,
     /// A write was refused because the activation is superseded.
     WriteFenced,
-    /// The host does not have it: there is nothing to delete.
+    /// The host does not have the activation, so there is nothing to delete.
     Superseded,
     /// It has had no turn for a long time, and is evicted to free its slot for another actor.
     Crowded,
@@ -88,17 +89,17 @@ impl EndReason {
 pub(crate) struct ActivationLife {
     /// Unique within the partition and epoch. It is part of the fencing token.
     pub number: Activation,
-    /// The node that hosts it. The shell chooses it after the first start.
+    /// The node that hosts it. `None` until the server has chosen one for the first turn.
     pub host: Option<NodeId>,
     /// Whether a request for this activation may have reached the app.
     pub opened: bool,
-    /// Whether further writes are refused, because the instance is gone, has lost held writes, or
-    /// was cut off.
+    /// Whether further writes are refused, because the instance is gone, has lost buffered writes,
+    /// or was cut off.
     pub closed: bool,
     /// When its last turn, or the last nested call, started.
     pub last_start: Instant,
     /// Why it ends, after the running turn if there is one. The first reason stays, unless a later
-    /// one fences.
+    /// one says that the instance is superseded.
     pub ending: Option<EndReason>,
     /// Which of its turns get the state with their dispatch.
     pub carry: CarryPlan,
@@ -124,7 +125,7 @@ impl ActivationLife {
         self.last_start.saturating_add(idle_timeout)
     }
 
-    /// Marks it to end: after its running turn, or at once if none runs.
+    /// Marks the activation to end: after its running turn, or at once if none runs.
     pub(crate) fn mark_ending(&mut self, reason: EndReason) {
         match self.ending {
             None => self.ending = Some(reason),

@@ -10,7 +10,8 @@
 //! | the expiry of a value | The owner sends no rows if a value may expire while they are valid. |
 //!
 //! When in doubt, the host reads from the owner. It never changes the rows, and never reads its
-//! wall clock for them. The host's part of the rule is in `fence/carried.rs`.
+//! wall clock for them. It keeps them in its fence, the table that checks every turn and write of
+//! an activation: see `fence/carried.rs`.
 //!
 //! The rows are a cache under a lease: Gray and Cheriton, "Leases: An Efficient Fault-Tolerant
 //! Mechanism for Distributed File Cache Consistency", 1989.
@@ -40,7 +41,7 @@ pub struct CarriedValue {
     /// When the value expires. It is only reported to the app: the carried rows become invalid
     /// earlier.
     pub expires_at: Option<Timestamp>,
-    /// The ETag. 0 while an output gate holds the value.
+    /// The ETag, or 0 if the value is still buffered at the owner and has not been committed.
     pub revision: u64,
 }
 
@@ -106,7 +107,8 @@ impl CarryPlan {
         self.turns_to_carry = TURNS_AFTER_READ;
     }
 
-    /// Records that the rows were unfit to carry, which suspends carrying for a while.
+    /// Records that the rows were too large or too close to expiry, which suspends carrying for a
+    /// while.
     pub const fn record_unfit(&mut self) {
         self.turns_to_skip = TURNS_AFTER_UNFIT;
     }

@@ -16,7 +16,8 @@
 //!
 //! **No phantom cycles.** The owners report at different moments. But a call never returns to an
 //! earlier state, and reports how long it has been in its present one. So all calls of a cycle were
-//! in their states together for the age of the youngest one, less the time that the survey took.
+//! in their states together for the age of the youngest one, less the time that it took to collect
+//! the reports.
 //!
 //! **One victim.** Waiting calls enter the graph in the order of their ids. A call that would close
 //! a cycle is its victim and stays out. So each cycle has one victim, and all nodes that see the
@@ -97,7 +98,7 @@ pub struct LiveCall {
     pub cause: Option<TurnMark>,
     /// The turn mark that was sent to the app with this turn.
     pub mark: Option<TurnMark>,
-    /// The reentrancy id of the call.
+    /// The reentrancy id of the call. Nested calls that share one form a *chain*.
     pub chain: Option<String>,
     /// Whether the owner created the reentrancy id for this turn.
     pub begins_chain: bool,
@@ -107,7 +108,7 @@ pub struct LiveCall {
 
 impl LiveCall {
     /// Returns the identity of the call's mailbox, which a waiting call shares with the turn that
-    /// it waits for.
+    /// it waits for: owner, epoch, namespace, actor type and actor id.
     pub fn mailbox(&self) -> (u64, u64, &str, &str, &str) {
         (
             self.id.owner,
@@ -158,7 +159,8 @@ impl WaitCycle {
     /// Returns the time until the victim may be failed: zero if it may be now, `None` if never.
     ///
     /// A cycle must have lasted for `min_age`, because a turn may have sent its call without
-    /// waiting for it. `survey_time` is how long the owners took to report.
+    /// waiting for it. A `min_age` of zero turns breaking off. `survey_time` is how long the owners
+    /// took to report.
     pub fn breaks_in(&self, min_age: Duration, survey_time: Duration) -> Option<Duration> {
         let breaks = self.is_certain && !min_age.is_zero();
         breaks.then(|| min_age.saturating_add(survey_time).saturating_sub(self.age))
@@ -223,7 +225,8 @@ impl<'a> WaitGraph<'a> {
         let mut turns_by_mailbox = BTreeMap::<_, Vec<usize>>::new();
         let mut turns_by_mark = BTreeMap::<TurnMark, Vec<usize>>::new();
         let mut chain_roots = BTreeMap::<&str, Vec<usize>>::new();
-        // If a caller inside a chain has left, the first turn may not wait for the calls behind it.
+        // If a caller inside a chain has left, the first turn might no longer wait for the later
+        // calls, so that chain proves nothing.
         let mut broken_chains = BTreeSet::<&str>::new();
         for (index, turn) in calls.iter().enumerate().filter(|(_, call)| !call.waits) {
             turns_by_mailbox
@@ -265,9 +268,8 @@ impl<'a> WaitGraph<'a> {
                 .chain
                 .as_deref()
                 .filter(|chain| !call.begins_chain && !broken_chains.contains(chain));
-            if let Some(turn) =
-                graph.sender[index].or_else(|| single_turn(chain_roots.get(chain?)?))
-            {
+            let cause = graph.sender[index].or_else(|| single_turn(chain_roots.get(chain?)?));
+            if let Some(turn) = cause {
                 graph.add_cause(turn, index);
             }
         }
@@ -379,6 +381,7 @@ impl<'a> WaitGraph<'a> {
                     });
                     let mut path: Vec<usize> = back.collect();
                     path.reverse();
+                    // Move `call` from the start of the path to its end.
                     path.rotate_left(1);
                     return Some(path);
                 }
@@ -407,32 +410,35 @@ fn single_turn(turns: &[usize]) -> Option<usize> {
 
 /// Ranks how likely it is that `turn` has sent `call`, or returns `None` if it has not.
 ///
-/// Ranks compare by common chain or trace, then by being another actor, then by the latest start.
+/// Ranks compare by common chain or trace, then by being a different actor, then by the latest
+/// start.
 ///
 /// Without a common chain or trace, a call to the turn's own actor looks like any other call to a
 /// busy actor. So it is not suspected.
 fn likelihood(turn: &LiveCall, call: &LiveCall) -> Option<(bool, bool, i64)> {
     let caller = call.caller.as_ref()?;
-    let chain = call.chain.as_ref().filter(|_| !call.begins_chain);
+    let inherited_chain = if call.begins_chain {
+        None
+    } else {
+        call.chain.as_ref()
+    };
     let trace = |mark: Option<TurnMark>| mark.map(|mark| mark.trace);
 
-    // Calls that came with the same context have the same sender.
+    // Calls that came with the same context have the same sender, so neither has sent the other.
     let are_siblings = call.cause.is_some() && call.cause == turn.cause;
-    let is_related = match chain {
+    let is_related = match inherited_chain {
         Some(chain) => turn.chain.as_ref() == Some(chain),
         None => call.cause.is_some() && trace(call.cause) == trace(turn.mark),
     };
 
     let is_other_actor = turn.mailbox() != call.mailbox();
     let is_in_calling_app = turn.host_app.as_ref().is_none_or(|app| app == caller);
-    let may_have_sent = is_related || (chain.is_none() && is_other_actor && is_in_calling_app);
+    let may_have_sent =
+        is_related || (inherited_chain.is_none() && is_other_actor && is_in_calling_app);
     let was_running = turn.since <= call.id.arrived.saturating_add(CLOCK_SLACK_MICROS);
 
-    (may_have_sent && was_running && !are_siblings).then_some((
-        is_related,
-        is_other_actor,
-        turn.since,
-    ))
+    let rank = (is_related, is_other_actor, turn.since);
+    (may_have_sent && was_running && !are_siblings).then_some(rank)
 }
 
 #[cfg(test)]

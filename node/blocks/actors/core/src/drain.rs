@@ -1,4 +1,5 @@
-//! How long a change waits for running turns.
+//! How long a change of owner or host waits for running turns, before it *cuts them off* and goes
+//! ahead without their responses.
 //!
 //! | change | its running turns |
 //! |---|---|

@@ -1,5 +1,6 @@
 //! Which reminders of a partition are due. The owner of the partition keeps the earliest ones in
-//! this table.
+//! this table. The *shell*, the server code that has the clock and the I/O, takes *firings* from
+//! it: a firing is the delivery of one occurrence of a reminder's schedule.
 //!
 //! A partition may have more reminders than fit in memory. All of them are in a durable index,
 //! ordered by [`DueKey`]. The *cursor* is a position in this index: every reminder up to the cursor
@@ -28,7 +29,7 @@
 //! *Types without a host.* Their reminders stay due in the index, but cannot fire. So the shell
 //! *parks* the type ([`DueTable::park`]): none of its reminders is in memory until
 //! [`DueTable::unpark`] finds a host. A firing that was taken before the last change of hosts
-//! cannot park its type, because the type may have a host since.
+//! cannot park its type, because the type may have gained a host since.
 //!
 //! *Starting over.* Reminders up to the cursor may have been left out: those of parked or slow
 //! types, or too many of one actor. To read them again, the table empties its queue, sets the
@@ -44,7 +45,7 @@
 //! aside, 11 x `pending` firings pending or held back, 2 x `window` recorded changes,
 //! `parked_types` types.
 //!
-//! *Deliberately absent:* I/O, a clock, failure policies (`reminder`), anything that outlives the
+//! *Deliberately absent:* I/O, a clock, failure policies, anything that outlives the
 //! epoch: a node that regains a partition makes another table and scans.
 
 mod queue;
@@ -128,7 +129,8 @@ pub struct DueTable {
     /// Namespace and type of reminders that have no host.
     parked: BTreeSet<(Arc<str>, Arc<str>)>,
     slow: SlowTypes,
-    /// Counts the reported changes of hosts, and of what the shell holds.
+    /// Grows with every `unpark` and `refire`. A firing that was taken before that may be neither
+    /// parked nor held, because it would miss the rescan that brings it back.
     hosts_version: u64,
     scan: Option<RunningScan>,
     rescan: RescanPace,
@@ -201,18 +203,23 @@ impl DueTable {
 
         let mut firings = Vec::new();
         while firings.len() < max {
-            let waiting = self.waiting.first().map(|(at, _)| *at);
+            let next_attempt = self.waiting.first().map(|(at, _)| *at);
             let queued = self.next_queued();
-            let next = match (waiting, queued) {
+            let next = match (next_attempt, queued) {
                 (Some(at), Some(due)) if at <= due => self.take_waiting(now),
                 (Some(_), None) => self.take_waiting(now),
                 (Some(_) | None, Some(_)) => self.take_queued(now),
                 (None, None) => None,
             };
-            match next {
-                Some(firing) => firings.push(firing),
-                None if self.pass_over_slow(now) => {}
-                None => break,
+
+            if let Some(firing) = next {
+                firings.push(firing);
+                continue;
+            }
+
+            let has_made_room = self.pass_over_slow(now);
+            if !has_made_room {
+                break;
             }
         }
 
@@ -351,8 +358,8 @@ impl DueTable {
             return None;
         }
 
-        // Only when no scan from the cursor is needed: then starting over once serves all actors
-        // that wait for it.
+        // Start over for reminders that were left out only when no scan from the cursor is needed:
+        // then one rescan serves all actors that wait for it.
         if self.queue.is_starved() && !self.should_scan_ahead() {
             self.start_over();
         }
@@ -397,11 +404,11 @@ impl DueTable {
         };
 
         for row in rows {
-            if scan
+            let is_up_to_date = scan
                 .changes
                 .get(&row.key.id)
-                .is_none_or(|change| row.version() > change.floor)
-            {
+                .is_none_or(|change| row.version() > change.floor);
+            if is_up_to_date {
                 self.upsert(row);
             }
         }
@@ -447,8 +454,13 @@ impl DueTable {
         self.cursor != ScanCursor::End && self.queue.ready_len() <= self.limits.window / 2
     }
 
+    /// Returns when the first queued reminder is due, unless too many firings are pending to take
+    /// it.
     fn next_queued(&self) -> Option<Timestamp> {
-        self.queue.next_due().filter(|_| !self.is_full())
+        if self.is_full() {
+            return None;
+        }
+        self.queue.next_due()
     }
 
     fn take_queued(&mut self, now: Timestamp) -> Option<ReminderFiring> {
@@ -566,7 +578,7 @@ impl DueTable {
         }
     }
 
-    /// Whether a reminder with this key belongs in memory.
+    /// Whether the cursor covers the key, and no reason to leave the reminder out applies.
     fn belongs_in_memory(&self, key: &DueKey) -> bool {
         let actor = &key.id.actor;
         self.cursor.covers(key)
@@ -622,6 +634,7 @@ impl DueTable {
         };
 
         match scan.changes.get(id) {
+            // Keep the record of a newer change. At the same version, a removal wins over a put.
             Some(change) if change.floor > floor || (change.floor == floor && latest.is_some()) => {
             }
             None if scan.changes.len() >= max_changes => scan.invalidate(),

@@ -21,9 +21,9 @@
 //! process of this node opened it. Only a response to `DELETE` ends the doubt, or proof that the
 //! app's process is gone ([`ActivationFence::on_app_gone`]).
 //!
-//! A turn that began before the doubt may still write and make calls of its own chain, until a
-//! higher token comes or its drain time is over. The owner checks its token too, and a short delay
-//! must not make a turn lose half of its writes.
+//! A turn that began before the doubt may still write and make calls of its own reentrancy chain,
+//! until a higher token comes or its drain time is over. The owner checks its token too, and a
+//! short delay must not make a turn lose half of its writes.
 //!
 //! After a planned change of the owner, an instance gets a token of the new epoch
 //! ([`ActivationFence::renew_token`]), even in the middle of a turn. Until then its writes still
@@ -45,7 +45,11 @@
 //!
 //! The fence does not remember the tokens of instances that their owner has closed. No dispatch
 //! with such a token comes later: the owner closes after its turns have ended, and the host refuses
-//! the frames of older sessions (`session`).
+//! the frames of older sessions (`session`). A *session* is the exchange of pings by which an owner
+//! grants leases to a host.
+//!
+//! `instance` has the entry of one actor, `verdict` the inputs and results of the fence, and
+//! `lease_wait` what a new owner waits for.
 
 mod carried;
 mod instance;
@@ -103,7 +107,7 @@ pub struct ActivationFence {
 
 impl ActivationFence {
     /// Creates a fence that knows no instance and no epoch. After a restart,
-    /// [`list`](Self::add_leftover) adds the instances that the app may still have.
+    /// [`add_leftover`](Self::add_leftover) adds the instances that the app may still have.
     pub fn new(limits: FenceLimits) -> Self {
         Self {
             limits,
@@ -244,10 +248,9 @@ impl ActivationFence {
         self.running -= instance.running().count();
         // A turn that has not reached the app is not sent any more.
         instance.in_flight.retain(|turn| turn.sent);
-        instance
-            .in_flight
-            .iter_mut()
-            .for_each(|turn| turn.is_cut_off = true);
+        for turn in &mut instance.in_flight {
+            turn.is_cut_off = true;
+        }
 
         if !instance.in_flight.is_empty() {
             instance.state = InstanceState::CutOff;
@@ -403,8 +406,8 @@ impl ActivationFence {
     ) -> SealReport {
         self.record_ownership_change(partition, (generation, epoch), change);
         if !self.floors.contains_key(&partition) {
-            // No token of this partition was ever seen, so there is no need to scan a million
-            // instances.
+            // No token of this partition was ever seen, so there is no need to scan all instances,
+            // of which there may be a million.
             self.raise_floor(partition, (generation, epoch));
             return SealReport::default();
         }
@@ -417,9 +420,9 @@ impl ActivationFence {
         report
     }
 
-    /// Applies [`succeed`](Self::seal_for_new_owner) to the ancestors of a split partition, because its
-    /// actors may still have their tokens. The report also has actors of the other halves, which
-    /// the owner leaves out.
+    /// Applies `seal_for_new_owner` to the ancestors of a split partition, because its actors may
+    /// still have their tokens. The report also has actors of the other halves, which the new owner
+    /// ignores.
     pub fn succeed_ancestors(
         &mut self,
         ancestors: &[AncestorEpoch],
@@ -598,7 +601,9 @@ impl ActivationFence {
             .iter()
             .filter(|(_, instance)| is_idle(instance.state, instance.in_flight.len()));
         let idle: Vec<usize> = idle.map(|(slot, _)| slot).collect();
-        idle.iter().for_each(|slot| self.drop_instance(*slot));
+        for slot in &idle {
+            self.drop_instance(*slot);
+        }
 
         self.seal_all();
         idle.len()
@@ -848,7 +853,9 @@ impl ActivationFence {
         let index = turns.iter().position(|turn| turn.serial == pass.serial)?;
 
         let was_cut_off = turns.remove(index).is_cut_off;
-        self.running -= usize::from(!was_cut_off);
+        if !was_cut_off {
+            self.running -= 1;
+        }
         if turns.is_empty() {
             // An idle instance needs no memory for turns.
             *turns = Vec::new();
@@ -869,6 +876,8 @@ impl ActivationFence {
         }
     }
 
+    /// Begins the removal of an instance that is, or hereby becomes, sealed. The caller carries it
+    /// out.
     fn remove_sealed(&mut self, slot: usize) -> InstanceRemoval {
         let removal = self.new_removal(slot);
         self.doubtful.remove(&slot);
@@ -931,7 +940,8 @@ impl ActivationFence {
     }
 
     fn raise_floor(&mut self, partition: PartitionId, floor: TokenFloor) {
-        self.recovery_generation = self.recovery_generation.max(floor.0);
+        let (generation, _) = floor;
+        self.recovery_generation = self.recovery_generation.max(generation);
         let known = self.floors.entry(partition).or_insert(floor);
         *known = floor.max(*known);
     }

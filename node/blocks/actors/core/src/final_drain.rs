@@ -7,16 +7,16 @@
 //!
 //! A turn is older than the turns that it calls, so the oldest running turn is not nested: its
 //! method is an *entry point*. The node holds back the calls of entry points, and serves the
-//! others. When the turns of one entry point have ended, the next oldest turn shows the next one.
-//! So the call graph drains from the top.
+//! others. When the turns of one entry point have ended, the next oldest turn reveals the next
+//! entry point. So the call graph drains from the top.
 //!
 //! A method may be an entry point and also be called by turns. Then the oldest turn *stalls*, and
 //! the node serves more until that turn has ended: first the other entry points, then all calls. A
 //! turn that only takes long looks the same, so the stall timeout grows whenever the node finds
 //! that it has let a new turn of an entry point begin.
 //!
-//! A turn that hangs keeps the stall up until the deadline. So a stall admits no call that would
-//! still run then, to judge by the turns of its method that have ended.
+//! A turn that hangs prolongs the stall until the deadline. So a stall admits no call that would
+//! still run at the deadline, to judge by the turns of its method that have ended.
 //!
 //! A wrong guess costs time, and at worst a turn that is cut off at the deadline. It never lets
 //! turns overlap. Methods that call each other in a cycle, under steady load and without a context,
@@ -150,8 +150,8 @@ impl FinalDrain {
             self.entry_points = self.too_long_methods(now);
         }
         if waited >= self.stall_timeout {
-            // This outlasts the oldest turn, so that the released backlog does not get stuck as a
-            // whole.
+            // All calls are served for a while after the oldest turn has ended, so that the backlog
+            // which was just released can make its nested calls, too.
             self.serves_all_until = now.saturating_add(MIN_STALL_TIMEOUT);
         }
         if now < self.serves_all_until {
@@ -167,7 +167,8 @@ impl FinalDrain {
         Some(self.entry_points.clone())
     }
 
-    /// The methods whose next turn may not end before the deadline.
+    /// Returns the methods whose next turn might not end before the deadline: their longest turn so
+    /// far, plus a quarter as a margin, does not fit in the time left.
     fn too_long_methods(&self, now: Instant) -> Vec<ActorMethod> {
         let time_left = self.deadline.saturating_since(now);
         let too_long = self
@@ -201,12 +202,11 @@ impl FinalDrain {
             self.progressed_at = now;
         }
 
-        let began_in_stall = oldest
-            .zip(self.stalled_at)
-            .is_some_and(|(turn, stalled_at)| {
-                (SHORT_TURN..now.saturating_since(stalled_at)).contains(&turn.age())
-            });
-        if began_in_stall {
+        // The turn is younger than the stall, and old enough to count as an entry point.
+        if let Some(turn) = oldest
+            && let Some(stalled_at) = self.stalled_at
+            && (SHORT_TURN..now.saturating_since(stalled_at)).contains(&turn.age())
+        {
             self.stall_timeout = self.stall_timeout.saturating_mul(3);
             self.stalled_at = None;
         }

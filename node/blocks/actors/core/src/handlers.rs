@@ -24,6 +24,9 @@
 //!   a status such as 504. Servers do that for both slow and crashed handlers, so a quarantine
 //!   would turn every crash into an outage.
 //!
+//! A turn is *cut off* when the node stops waiting for it, and *gated* if the owner buffers its
+//! writes and events until it ends. Its *mark* is the part of the trace context that identifies it.
+//!
 //! The term "orphan" and the idea of waiting for orphans to expire are from Nelson, "Remote
 //! Procedure Call", 1981.
 
@@ -45,8 +48,8 @@ const MAX_CUT_OFF: usize = 16_384;
 /// all of them.
 const MAX_CUT_OFF_PER_ACTOR: usize = 64;
 
-/// A hash of an actor's key, the same in all builds. Two actors with one digest only share their
-/// quarantines.
+/// A hash of an actor's key, the same in all builds. A collision is harmless: the two actors merely
+/// share their quarantines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ActorDigest(pub u64);
 
@@ -84,10 +87,7 @@ impl TurnContext {
 
     /// Whether both are in one trace or in one call chain.
     fn is_related(self, other: Self) -> bool {
-        let same_trace = self
-            .turn
-            .zip(other.turn)
-            .is_some_and(|(this, other)| this.trace == other.trace);
+        let same_trace = matches!((self.turn, other.turn), (Some(this), Some(other)) if this.trace == other.trace);
         same_trace || (self.chain.is_some() && self.chain == other.chain)
     }
 }
@@ -133,10 +133,10 @@ pub struct AppHandler {
     pub context: TurnContext,
     /// Whether the owner holds the writes and the events of the turn until its end.
     pub is_gated: bool,
-    /// Whether a later handler of the actor has the same trace or chain, as after a retry. So only
-    /// the mark names this one.
+    /// Whether a later handler of the actor has the same trace or chain, as after a retry. In that
+    /// case only the mark identifies this handler.
     pub is_repeated: bool,
-    /// Whether it runs.
+    /// Whether the handler runs, may still run, or has ended.
     pub state: HandlerState,
 }
 
@@ -197,13 +197,14 @@ pub enum OrphanWrite {
 pub struct HandlerTable {
     handlers: Slab<AppHandler>,
     by_actor: BTreeSet<(ActorDigest, usize)>,
-    /// The turns whose publishes do not commit by themselves: gated turns with their actors, and as
-    /// `None` those that may not publish at all.
+    /// The turns whose publishes are not simply sent: `Some(actor)` for a running gated turn, whose
+    /// events commit with it, and `None` for a turn that may not publish at all.
     by_mark: BTreeMap<TurnMark, Option<ActorKey>>,
     /// The slots of orphaned and disconnected handlers.
     orphans: BTreeSet<usize>,
     /// The slots of cut-off handlers, oldest first.
     cut_off: VecDeque<usize>,
+    /// The slots of failed handlers, oldest first.
     failed: VecDeque<usize>,
     /// The slots that [`Self::take_changed`] returns next.
     changed: Vec<usize>,
@@ -224,7 +225,7 @@ impl HandlerTable {
 
         match handler.context.turn {
             Some(mark) if handler.is_gated => self.by_mark.insert(mark, Some(actor.clone())),
-            // A retry may have the mark of its failed attempt.
+            // A retry may have the mark of its failed attempt, and must be allowed to publish.
             Some(mark) => self.by_mark.remove(&mark),
             None => None,
         };
@@ -279,8 +280,9 @@ impl HandlerTable {
         // still publish.
         let is_void =
             handler.is_gated || matches!(state, HandlerState::Orphan(_) | HandlerState::CutOff);
-        let void_mark = handler.context.turn.filter(|_| is_void);
-        self.by_mark.extend(void_mark.map(|mark| (mark, None)));
+        if is_void && let Some(mark) = handler.context.turn {
+            self.by_mark.insert(mark, None);
+        }
 
         self.changed.push(slot);
         if matches!(state, HandlerState::CutOff | HandlerState::Failed) {
@@ -291,8 +293,8 @@ impl HandlerTable {
         }
     }
 
-    /// Ends the handlers whose time or process is over. Returns the actors that are still
-    /// quarantined.
+    /// Ends the handlers whose timeout has passed or whose app process has exited. Returns the
+    /// actors that are still quarantined.
     pub fn expire(&mut self, now: AppMoment) -> BTreeSet<ActorDigest> {
         let may_run = |handler: &AppHandler| handler.is_orphan(now) || handler.is_disconnected(now);
         let expired: Vec<_> = self
@@ -330,7 +332,7 @@ impl HandlerTable {
     ///
     /// # Errors
     ///
-    /// It may come from a handler whose turn was cut off.
+    /// The write may come from a handler whose turn was cut off.
     pub fn origin(
         &self,
         actor: &ActorKey,
@@ -340,7 +342,8 @@ impl HandlerTable {
     ) -> Result<WriteOrigin, OrphanWrite> {
         let origin = self.origin_by_context(actor, context, target)?;
 
-        // A trace is foreign only if the traces of all orphans are known.
+        // Other clients may change the reminders of a quarantined actor. But a trace proves a
+        // different client only if the traces of all orphans are known.
         let is_from_other_client = || {
             (target, origin) == (WriteTarget::Reminder, WriteOrigin::OtherTrace)
                 && !self.has_orphan(ActorDigest::ALL, now())
@@ -362,8 +365,8 @@ impl HandlerTable {
         Ok(origin)
     }
 
-    /// Whether a write may come from a disconnected handler: the actor has one, and the context is
-    /// of no running turn.
+    /// Whether a write may come from a disconnected handler: the actor has one, and the context
+    /// does not belong to a running turn.
     pub fn is_in_doubt(
         &self,
         actor: &ActorKey,
@@ -417,7 +420,7 @@ impl HandlerTable {
         };
         let is_running = AppHandler::is_running;
 
-        // A retry may have the mark of its failed attempt.
+        // A retry may have the mark of its failed attempt, so prefer the handler that runs.
         let same_turn = related().filter(|handler| handler.context.is_same_turn(context));
         if let Some(same_turn) = same_turn.max_by_key(|handler| handler.is_running()) {
             return if is_running(same_turn) {
@@ -430,7 +433,8 @@ impl HandlerTable {
         if related().any(is_running) {
             return Ok(WriteOrigin::Unknown);
         }
-        // The caller of the turn has its trace, too, and may go on to register a reminder.
+        // Only state writes are refused: the caller of the cut-off turn has the same trace, and may
+        // go on to register a reminder.
         if target == WriteTarget::State && related().any(|handler| !handler.is_repeated) {
             return Err(OrphanWrite::CutOff);
         }

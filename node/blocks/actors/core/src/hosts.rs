@@ -5,7 +5,8 @@
 //! owner keeps its actors as long as its app has at most 1.25 of a fair share, and gives the rest
 //! to hosts that have less.
 //!
-//! With n hosts of the type and P partitions, of which the table gives l(h) to h as their leader:
+//! With n hosts of the type and P partitions, of which the placement table has host h lead l(h),
+//! and with u(actor) as a hash between 0 and 1:
 //!
 //! ```text
 //!   fair      = P / n
@@ -118,7 +119,8 @@ impl HostArrivals {
     }
 }
 
-/// When the number of partitions that each node leads, by the table, last changed.
+/// When the number of partitions that each node leads, according to the placement table, last
+/// changed.
 #[derive(Debug, Clone, Default)]
 pub struct LeadershipTimes {
     leader_counts: BTreeMap<NodeId, u32>,
@@ -141,8 +143,8 @@ impl LeadershipTimes {
     }
 }
 
-/// The hosts of one type, and how many actors each keeps and takes. It never changes; other hosts
-/// or another table need a new one.
+/// The hosts of one type, and how many actors each keeps and takes. It never changes; a change of
+/// the hosts or of the placement table needs a new selector.
 #[derive(Debug, Clone, PartialEq)]
 pub struct HostSelector {
     hosts: Vec<HostCandidate>,
@@ -188,15 +190,15 @@ impl HostSelector {
 
     /// Chooses the host of an actor owned by `owner`. Returns `None` if no host has the type.
     pub fn choose(&self, owner: NodeId, actor: &ActorKey) -> Option<NodeId> {
-        let actor = key_hash(&actor.namespace, &actor.actor_type, &actor.actor_id);
+        let actor_hash = key_hash(&actor.namespace, &actor.actor_type, &actor.actor_id);
         let owner_host = self.hosts.iter().find(|host| host.node == owner);
-        if owner_host.is_some_and(|host| {
-            to_unit_interval(xxh3_64_with_seed(&actor.to_le_bytes(), KEEP_SEED)) < host.keep
-        }) {
+        if let Some(host) = owner_host
+            && to_unit_interval(xxh3_64_with_seed(&actor_hash.to_le_bytes(), KEEP_SEED)) < host.keep
+        {
             return Some(owner);
         }
 
-        self.rendezvous(owner, actor)
+        self.rendezvous(owner, actor_hash)
             .or(owner_host.map(|host| host.node))
     }
 
@@ -215,13 +217,14 @@ impl HostSelector {
 
         others()
             .map(|host| (draw(host), host.node))
-            .min_by(|a, b| a.0.total_cmp(&b.0))
+            .min_by(|(a, _), (b, _)| a.total_cmp(b))
             .map(|(_, node)| node)
     }
 }
 
 /// Maps a hash to a number greater than 0 and less than 1.
 fn to_unit_interval(hash: u64) -> f64 {
+    // 52 bits plus the half fit an `f64` exactly, so the result is never rounded to 0 or 1.
     ((hash >> 12) as f64 + 0.5) / (1_u64 << 52) as f64
 }
 

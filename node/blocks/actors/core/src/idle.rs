@@ -14,7 +14,8 @@ use std::mem::replace;
 
 use callboard_util::Instant;
 
-/// Lower bounds of the idle deadlines of a table's slots.
+/// Lower bounds of the idle deadlines of the activations, each named by its slot in the table of
+/// mailboxes.
 #[derive(Debug, Default)]
 pub struct IdleQueue {
     order: BTreeSet<(Instant, usize)>,

@@ -27,8 +27,9 @@
 //! | | [`handlers`] | which handlers of the app may still run |
 //! | | [`timer`] | which tick of a timer is due |
 //!
-//! No code iterates a hash map. Every collection has a named limit, or an owner that has one.
-//! Assertions check the crate's own invariants, never the content of a request.
+//! No code depends on the iteration order of a hash map. Every collection has a named limit, or is
+//! bounded by the structure that contains it. Assertions check the crate's own invariants, never
+//! the content of a request.
 //!
 //! # Terms
 //!

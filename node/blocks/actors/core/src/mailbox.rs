@@ -4,13 +4,14 @@
 //! An actor runs one turn at a time. If it is free, a call starts at once. Otherwise the call waits
 //! in the actor's queue, or is refused if the queue is full. When the turn ends, the next call
 //! starts. A nested call, made by the running turn itself, joins that turn without waiting: the
-//! turn cannot end without its response.
+//! turn cannot end without its response. The calls within one turn are its *entries*, and share a
+//! reentrancy id, the *chain*.
 //!
-//! The table is plain data behind a mutex that the shell holds only briefly. The caller's own task
-//! runs its turn: [`Mailboxes::admit`] says whether it may, [`Mailboxes::finish`] says which calls
-//! start next. There is no task per actor, no channel and no clock. An actor *at rest*, which has
-//! no turn, waiting call or unresolved write, costs only its slot; a turn without waiting costs one
-//! hash look-up and one allocation.
+//! The table is plain data behind a mutex that the *shell*, the server code that has the clocks and
+//! tasks, holds only briefly. The caller's own task runs its turn: [`Mailboxes::admit`] says
+//! whether it may, [`Mailboxes::finish`] says which calls start next. There is no task per actor,
+//! no channel and no clock. An actor *at rest*, which has no turn, waiting call or unresolved
+//! write, costs only its slot; a turn without waiting costs one hash look-up and one allocation.
 //!
 //! Invariants:
 //!
@@ -30,6 +31,10 @@
 //! Absent on purpose: the choice of the host (the shell assigns it), deadlines of callers (the
 //! shell cancels), fairness between actors (they are independent), and storage: queues end with the
 //! epoch. Only running turns outlive it, if the next owner inherits them ([`Mailboxes::inherit`]).
+//!
+//! `turn` has the types of the interface. `slot`, `queue` and `reentrancy` hold the state of one
+//! actor. `control` ends activations and epochs, `writes` tracks unresolved writes, `inherit` takes
+//! over from the previous owner, and `inspect` reports.
 
 mod control;
 mod inherit;
@@ -79,8 +84,8 @@ pub struct Mailboxes {
     limits: MailboxLimits,
     slots: ActorTable<MailboxSlot>,
     idle: IdleQueue,
-    /// Slots that were idle when their type had no permit for a deactivation. They may have changed
-    /// since.
+    /// By actor type, the idle slots that were skipped because the type could not start another
+    /// deactivation. They may have had turns since.
     passed_over: BTreeMap<Arc<str>, BTreeSet<usize>>,
     counts: MailboxCounts,
     /// The number of the last activation.
@@ -235,11 +240,11 @@ impl Mailboxes {
             return effects;
         };
 
-        if self.slots[slot]
+        let was_waiting = self.slots[slot]
             .work
             .allocated()
-            .is_some_and(|work| work.queue.remove(call))
-        {
+            .is_some_and(|work| work.queue.remove(call));
+        if was_waiting {
             self.counts.waiting -= 1;
             self.settle(now, slot, &mut effects);
             return effects;
@@ -304,11 +309,12 @@ impl Mailboxes {
         };
 
         let life = slot.life.as_mut().expect("a turn has an activation");
+        // The host has no instance to delete, unless another entry has reached the app.
         life.opened &= !is_only_entry;
         life.mark_ending(EndReason::Superseded);
         if is_only_entry {
-            // Before the entry leaves its turn, so that `settle` finds the call at the front of the
-            // queue.
+            // Queue the call before the entry leaves its turn, so that `settle` finds the call at
+            // the front of the queue.
             let member = self.register_waiter(call);
             self.slots[turn.slot]
                 .work
@@ -342,7 +348,8 @@ impl Mailboxes {
         }
     }
 
-    /// The plan of a running turn's activation. `None` if the turn has ended.
+    /// Returns the plan that decides which turns of this turn's activation carry the actor's state
+    /// to the host. `None` if the turn has ended.
     pub fn carry_plan(&mut self, turn: TurnId) -> Option<&mut CarryPlan> {
         self.find_entry(turn)?;
         self.slots[turn.slot]
@@ -361,6 +368,7 @@ impl Mailboxes {
         let slot = &self.slots[slot];
         let reentrancy = request.config.reentrancy;
         if let Some(chain) = chain {
+            // The call comes from a turn of an older epoch, for whose end the actor is on hold.
             if slot
                 .work
                 .hold

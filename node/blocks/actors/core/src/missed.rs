@@ -1,5 +1,5 @@
-//! What becomes of firings that were missed, because no node or no app was running, or because the
-//! app is too slow.
+//! What becomes of firings of a reminder or job that were missed, because no node or no app was
+//! running, or because the app is too slow.
 //!
 //! | choice | what the app gets |
 //! |---|---|
@@ -11,10 +11,10 @@
 //! schedule itself does not change: it ends at the same time with each choice, and no firing is due
 //! after its ttl.
 //!
-//! Published SDKs cannot send a field that Dapr does not know. So a reminder or job chooses by the
-//! end of its name. An app chooses by rules that its node announces. The decision needs only the
-//! stored reminder and the time. So the next owner decides in the same way, and nothing is lost if
-//! an owner fails before it has committed.
+//! Published SDKs cannot send a field that Dapr does not know. So a reminder or job chooses by a
+//! suffix of its name, such as `.missed-latest`. An app chooses by rules that its node announces.
+//! The decision needs only the stored reminder and the time. So the next owner decides in the same
+//! way, and nothing is lost if an owner fails before it has committed.
 //!
 //! The three choices are those of Quartz's misfire instructions.
 
@@ -54,7 +54,8 @@ pub struct OverdueFiring {
     pub due: Timestamp,
     /// Its number in the schedule, from 1.
     pub number: u64,
-    /// When the reminder was registered. A due time before that is not late by itself.
+    /// When the reminder was registered. If it was due before that, lateness counts from the
+    /// registration.
     pub registered: Timestamp,
     /// The number of the attempt, from 1.
     pub attempt: u32,
@@ -69,7 +70,7 @@ pub struct FiringStep {
     pub number: u64,
     /// How many firings of the step the app does not get.
     pub missed: u64,
-    /// Whether the app gets the last one.
+    /// Whether the app is to be called for the last firing of the step.
     pub should_deliver: bool,
 }
 
@@ -137,11 +138,15 @@ impl MissedFirings {
             }
         };
 
-        let (last, later) = schedule.last_due(due, number, now);
-        let missed = later.saturating_add(u64::from(!should_deliver));
+        let (last_due, later_firings) = schedule.last_due(due, number, now);
+        let missed = if should_deliver {
+            later_firings
+        } else {
+            later_firings.saturating_add(1)
+        };
         FiringStep {
-            due: last,
-            number: number.saturating_add(later),
+            due: last_due,
+            number: number.saturating_add(later_firings),
             missed,
             should_deliver,
         }

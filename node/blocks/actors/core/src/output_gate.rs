@@ -1,13 +1,13 @@
-//! The writes that one activation has made and that are not durable yet, for a type that commits at
-//! the end of a turn.
+//! The *output gate* of an activation: it buffers, or *holds*, the writes that are not durable yet,
+//! for an actor type that commits at the end of a turn.
 //!
 //! ```text
 //!   running turn --succeeds--> waiting batches --one at a time--> commit in flight --> durable
 //! ```
 //!
-//! The next turn starts at once, and reads through all three. A response names the last commit that
-//! its turn built on, and may leave only when that commit is durable. Turns that end during a
-//! commit share the next one, so a busy actor needs far fewer commits than turns.
+//! The next turn starts at once, and its reads see the writes of all three stages. A response names
+//! the last commit that its turn built on, and may leave only when that commit is durable. Turns
+//! that end during a commit share the next one, so a busy actor needs far fewer commits than turns.
 //!
 //! Invariants:
 //!
@@ -16,7 +16,7 @@
 //! - No commit is larger than [`GateLimits`], and the gate holds at most [`MAX_BATCHES`] commits.
 //! - After a turn's writes were discarded or a commit has failed, the gate takes nothing more: the
 //!   app's instance may still have those writes in its memory.
-//! - A write with a number is held once.
+//! - A write that is sent again under the same number is held only once.
 //!
 //! The gate does not know what keys and values mean. A later value replaces an earlier one of the
 //! same key, and a commit lists its values in the order of their keys. So an output that must not
@@ -140,10 +140,11 @@ pub struct OutputGate<K, V> {
     in_flight: bool,
     /// How many commits are durable.
     durable: u64,
-    /// Whether the commit after those has failed.
+    /// Whether the commit that follows the durable ones has failed.
     has_failed: bool,
     /// Why the gate takes nothing more.
     refusal: Option<GateRefusal>,
+    /// The latest numbered write and its result, to recognize duplicates and late writes.
     last_write: Option<(WriteNumber, HeldWrite)>,
 }
 
@@ -234,15 +235,19 @@ impl<K: Ord, V> OutputGate<K, V> {
         } else {
             return Err(GateRefusal::Full);
         };
-        self.last_write = number.map(|number| (number, held)).or(self.last_write);
+        if let Some(number) = number {
+            self.last_write = Some((number, held));
+        }
         Ok(held)
     }
 
     /// Takes the value of the key out of the running turn, because a later write has replaced it
     /// outside the gate.
     pub fn withdraw(&mut self, key: &K) {
-        if let Some(turn) = &mut self.turn {
-            turn.bytes -= turn.values.remove(key).map_or(0, |(_, bytes)| bytes);
+        if let Some(turn) = &mut self.turn
+            && let Some((_, bytes)) = turn.values.remove(key)
+        {
+            turn.bytes -= bytes;
         }
     }
 
@@ -282,6 +287,7 @@ impl<K: Ord, V> OutputGate<K, V> {
         );
 
         if !batch.values.is_empty() {
+            // The batch in flight must not change, so only a batch behind it can take more.
             let (has_waiting_batch, limits) =
                 (self.ended.len() > usize::from(self.in_flight), self.limits);
             match self

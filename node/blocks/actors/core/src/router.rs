@@ -1,8 +1,8 @@
 //! Decides whether a failed actor call is retried, and for how long.
 //!
-//! The node that receives a call keeps a [`RoutedCall`] for it. The shell sends the call to the
-//! last known owner, local or remote, and reports each failure here. It backs off between attempts,
-//! and retries early if the ownership changes.
+//! The node that receives a call keeps a [`RoutedCall`] for it. The *shell*, the server code that
+//! does the I/O, sends the call to the last known owner, local or remote, and reports each failure
+//! here. It backs off between attempts, and retries early if the ownership changes.
 //!
 //! *A call that may have had an effect is not retried:* that decision is left to the caller. A call
 //! that certainly had none is retried until its time limit. With an idempotency key, the caller
@@ -14,7 +14,7 @@
 //! | wrong or unknown owner | no | until the caller's deadline, or else for [`RouteLimits::retry_for`] |
 //! | owner unreachable, nothing sent | no | as above |
 //! | cut off by a planned change, with an idempotency key | possibly, but not twice | as above, counted from the cut |
-//! | all hosts have quarantined the actor | no | as long as the call may wait for its turn |
+//! | all hosts have quarantined the actor, because an abandoned handler of it may still run | no | as long as the call may wait for its turn |
 //! | no host for the type; app unreachable, nothing sent | no | for [`RouteLimits::host_wait`], or until an earlier deadline |
 //! | refused: mailbox full, invalid, fenced | no | never: the refusal is final |
 //! | cut off without a key; sent without a response | possibly | never |
@@ -56,7 +56,7 @@ pub enum RouteFailure {
     Unreachable,
     /// A planned change cut the turn off, and the call has an idempotency key.
     Cut,
-    /// No host takes the actor yet, and the call may still wait for its turn.
+    /// All hosts have quarantined the actor, and the call may still wait for its turn.
     Quarantined,
     /// No live node hosts the type.
     NoHost,
@@ -73,7 +73,7 @@ pub enum RetryDecision {
     Retry,
     /// No attempt had an effect, and there is no time left.
     TimeUp,
-    /// The failure is the response.
+    /// The failure is returned to the caller as it is.
     Final,
 }
 
@@ -139,18 +139,20 @@ impl RoutedCall {
         let was_accepted = match failure {
             RouteFailure::Cut | RouteFailure::Quarantined => true,
             RouteFailure::NotOwner => took_long,
-            // Only the first of several: otherwise an app that takes long to fail each attempt
-            // would have no limit but `max_age`.
+            // Only the first of several slow failures restarts the streak: otherwise an app that
+            // takes long to fail each attempt would have no limit but `max_age`.
             RouteFailure::NoHost | RouteFailure::AppAway => took_long && !is_away_again,
             // A node that does not respond takes time, too, but has not accepted the call.
             RouteFailure::Unreachable | RouteFailure::Final => false,
         };
 
-        let before = self.streak.filter(|_| !was_accepted);
-        let mut streak = before.unwrap_or(FailureStreak {
-            since: now,
-            no_host_since: None,
-        });
+        let mut streak = match self.streak {
+            Some(streak) if !was_accepted => streak,
+            Some(_) | None => FailureStreak {
+                since: now,
+                no_host_since: None,
+            },
+        };
         streak.no_host_since = match failure {
             RouteFailure::NoHost | RouteFailure::AppAway if took_long => Some(now),
             RouteFailure::NoHost | RouteFailure::AppAway => streak.no_host_since.or(Some(now)),

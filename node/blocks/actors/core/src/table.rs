@@ -1,6 +1,7 @@
-//! A table of actors, by slot number and by name.
+//! A table of actors, by slot number and by name. The owner's mailboxes and the host's fence each
+//! keep their actors in one.
 //!
-//! There may be a million actors at rest, so each name is stored once, in its slot: a map with
+//! There may be a million idle actors, so each name is stored once, in its slot: a map with
 //! names as keys would need more memory than all the rest. Iteration follows the slots and not the
 //! hashes, so that its order is reproducible.
 
@@ -11,8 +12,8 @@ use callboard_types::ActorKey;
 use hashbrown::HashTable;
 use slab::Slab;
 
-/// A table counts as crowded when only one slot in this many is free, so that some actors end
-/// before it is full.
+/// A table counts as crowded when only one slot in this many is free, so that some actors are
+/// evicted before it is full.
 const HEADROOM_DIVISOR: usize = 16;
 
 /// The value of a slot. It contains the name of its actor.

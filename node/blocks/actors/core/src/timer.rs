@@ -11,8 +11,9 @@
 //! The node checks this right before it dispatches the tick ([`TimerTable::is_current`]), so a
 //! deletion takes effect at once.
 //!
-//! *Invariants.* At most one tick of an instance is in flight; no tick is taken before it is due;
-//! `Rn` counts ticks whether or not the callback succeeded; there are at most `limit` timers.
+//! *Invariants.* At most one tick of an instance is in flight; no tick is taken before it is due; a
+//! repetition count in the period (ISO 8601 `Rn/`) counts ticks whether or not the callback
+//! succeeded; there are at most `limit` timers.
 //!
 //! *Deliberately absent:* retries (a failed tick is only logged), persistence, a clock.
 
@@ -58,7 +59,7 @@ pub struct TimerRequest {
     pub callback: String,
     /// The first tick: an instant or a duration, as given. Empty: at once.
     pub due_time: String,
-    /// The time between ticks, perhaps after `Rn/`, as given. Empty: one tick.
+    /// The time between ticks, perhaps after a repetition count `Rn/`, as given. Empty: one tick.
     pub period: String,
     /// The end, exclusive: an instant or a duration, as given. Empty: never.
     pub ttl: String,
@@ -139,7 +140,7 @@ pub struct TimerTable {
     /// later one.
     last_instance: u64,
     timers: BTreeMap<ActorKey, BTreeMap<Arc<str>, TimerEntry>>,
-    /// Exactly the entries whose tick is not in flight.
+    /// Due time, instance, actor and name of exactly those entries whose tick is not in flight.
     queue: BTreeSet<(Timestamp, u64, ActorKey, Arc<str>)>,
 }
 
@@ -155,8 +156,9 @@ impl TimerTable {
         }
     }
 
-    /// Creates a timer, or replaces the one of its name. `now` is of the clock by which ticks are
-    /// taken. `wall` is the wall-clock time, which counts if the request names an instant.
+    /// Creates a timer, or replaces the one of its name. `now` must come from the clock that
+    /// `take_due` gets. `wall` is the wall-clock time, against which absolute instants in the
+    /// request are read.
     ///
     /// # Errors
     ///
@@ -270,13 +272,15 @@ impl TimerTable {
     /// Resolves a conflict with another node's timer of the same actor and name: the one created
     /// last stays. Returns whether that is the other node's.
     pub fn yield_to_newer(&mut self, actor: &ActorKey, name: &str, other_instance: u64) -> bool {
-        let is_later = self
+        let is_local_newer = self
             .entry(actor, name)
             .is_some_and(|entry| entry.instance > other_instance);
-        if !is_later {
-            self.remove(actor, name);
+        if is_local_newer {
+            return false;
         }
-        !is_later
+
+        self.remove(actor, name);
+        true
     }
 
     /// Whether a tick that was taken is still to be delivered: `false` once its timer was replaced

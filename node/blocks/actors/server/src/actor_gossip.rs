@@ -48,11 +48,12 @@ pub struct ActorGossip {
     pub actors: Actors,
     /// The apps that host this node's actors, its own app among them.
     pub hosts: HostClient,
-    /// Gets the nodes that may own actors of this node's app.
+    /// Is updated with the nodes that may own actors of this node's app. The host pings them for
+    /// leases.
     pub owner_nodes: watch::Sender<Arc<BTreeSet<NodeId>>>,
     /// Queries other nodes for their types.
     pub links: Arc<dyn NodeClient>,
-    /// The loops end when these stop.
+    /// Spawns the loops, and ends them when the node stops.
     pub tasks: Tasks,
 }
 
@@ -148,7 +149,7 @@ impl ActorGossip {
 
         self.hosts.set_directory(HostDirectory {
             types: known_hosts.type_hosts(self, cluster),
-            reported: reported,
+            reported,
             restarting,
         });
     }
@@ -162,7 +163,8 @@ impl ActorGossip {
                 .values()
                 .any(|row| row.replica_on(node).is_some())
         };
-        // A node that no row names still owns what it has not handed over yet.
+        // A node that is no longer in the placement table still owns what it has not handed over
+        // yet.
         let may_own = |report: &&Arc<NodeReport>| {
             has_app && (holds_replica(report.node) || !report.owns.is_empty())
         };
@@ -215,7 +217,8 @@ struct KnownHosts {
 }
 
 impl KnownHosts {
-    /// Fetches the types of each digest that is new.
+    /// Fetches the type settings of each node whose digest has changed. Gossip carries only the
+    /// digest, which is the same for all types of a node.
     fn fetch_hosted_types(&mut self, gossip: &ActorGossip, view: &ClusterView) {
         self.hosted.retain(|node| view.is_up(node));
         let digests = view
@@ -253,7 +256,7 @@ impl KnownHosts {
             .running_except(gossip.node)
             .filter(|report| report.presence == NodePresence::Leaving);
         // The app may have ended before its node, so the node may not announce these types any
-        // more.
+        // more. Use the types that were fetched last.
         let types = leaving.flat_map(|report| {
             let hosted = self
                 .hosted
@@ -282,11 +285,11 @@ impl KnownHosts {
         let now = clock::monotonic();
         let offers = remote_offers(view, gossip.node);
         let local = gossip.hosts.local().hosted();
-        let hosted_here = |key: &TypeKey| {
-            *key.0 == *gossip.actors.namespace()
+        let hosted_here = |(namespace, actor_type): &TypeKey| {
+            **namespace == *gossip.actors.namespace()
                 && local
                     .as_ref()
-                    .is_some_and(|hosted| hosted.types.contains_key(&key.1))
+                    .is_some_and(|hosted| hosted.types.contains_key(actor_type))
         };
 
         self.unreachable.observe(now, cut_off.iter().copied());
@@ -302,9 +305,10 @@ impl KnownHosts {
 
         let partitions = u32::try_from(table.rows.len()).unwrap_or(u32::MAX);
         let types = offers.into_iter().filter_map(|(key, mut hosts)| {
+            let (_, actor_type) = &key;
             let config = hosts
                 .iter()
-                .find_map(|host| self.hosted.get(*host)?.types.get(&key.1).copied())?;
+                .find_map(|host| self.hosted.get(*host)?.types.get(actor_type).copied())?;
 
             let arrivals = self.arrivals.entry(key.clone()).or_default();
             let local_host = hosted_here(&key).then_some(gossip.node);
@@ -320,7 +324,7 @@ impl KnownHosts {
                 let config = self
                     .hosted
                     .get(*host)
-                    .and_then(|hosted| hosted.types.get(&key.1));
+                    .and_then(|hosted| hosted.types.get(actor_type));
                 config.is_some_and(|config| config.commit_at_turn_end)
             };
             let committing = hosts.iter().copied().filter(commits_at_turn_end).collect();
@@ -331,7 +335,7 @@ impl KnownHosts {
                     hosts,
                     committing,
                     selector,
-                    rebalance_from: rebalance_from,
+                    rebalance_from,
                 },
             ))
         });

@@ -1,6 +1,7 @@
 //! Dapr's actors API, over HTTP and gRPC.
 //!
-//! A call of an actor passes the first three, and continues in the [router](crate::ActorRouter):
+//! A call of an actor passes the first three of these steps, and continues in the
+//! [router](crate::ActorRouter):
 //!
 //! ```text
 //!   route         finds the route or the gRPC method

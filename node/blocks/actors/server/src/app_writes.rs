@@ -5,8 +5,8 @@
 //! the log returns the first result for a repeated number. A write that a hand-over has
 //! overtaken is sent again under the activation's new token.
 //!
-//! A write gets that token only if it cannot come from a handler whose turn was cut off
-//! ([`callboard_actors_core::handlers`]).
+//! A write gets that token only if it cannot come from a handler whose turn was *cut off*, which
+//! means that the node has stopped waiting for it ([`callboard_actors_core::handlers`]).
 
 use std::sync::Arc;
 
@@ -143,7 +143,8 @@ impl AppWrites {
             .filter(|ticket| ticket.instance == instance);
         let mut ticket = ticket.ok_or(Error::NotActive)?;
 
-        // An epoch has one owner. So if it is here, this write can succeed only without a message.
+        // If the owner of the token's epoch is on this node, the write needs no message, so its
+        // response cannot get lost. It then needs no number.
         let token = ticket.author.token;
         if self
             .router
@@ -165,8 +166,8 @@ impl AppWrites {
         ops: Vec<ActorOp>,
         now: Timestamp,
     ) -> Result<(), Error> {
-        // The owner sees only the hosts that still run. One that has ended may have written newer
-        // state.
+        // Check this here, because the owner sees only the hosts that still run. One that has ended
+        // may have written newer state.
         let may_be_stale =
             self.host.is_leftover(actor) || self.router.catalog.was_hosted_elsewhere(actor);
 
@@ -174,8 +175,8 @@ impl AppWrites {
         if let Ok(Some(ticket)) = self.acquire_ticket(actor, origin).await {
             match self.write_as(ticket, actor, ops.clone(), now).await {
                 Err(Error::Owner(OwnerError::Fenced)) => {}
-                // The owner may have crashed, and the next one refuses the activation. Saving twice
-                // changes nothing.
+                // The owner may have crashed, and the next one refuses the activation. Try again
+                // below: saving twice changes nothing.
                 Err(error @ Error::Owner(OwnerError::Unknown(_))) => unknown_outcome = Some(error),
                 result => return result,
             }
@@ -207,7 +208,8 @@ impl AppWrites {
         op: ActorOp,
         now: Timestamp,
     ) -> Result<(), Error> {
-        // If it is not known whether such an operation was committed, it may be repeated.
+        // After an unknown outcome, an operation may be repeated, except for a creation without
+        // overwriting: it could fail on the reminder that its first attempt has made.
         let may_repeat = !matches!(
             op,
             ActorOp::PutReminder {
@@ -231,9 +233,12 @@ impl AppWrites {
             // with the next activation, or without one.
             let has_ended = matches!(result, Err(Error::Owner(OwnerError::Fenced)))
                 || may_repeat && matches!(result, Err(Error::Owner(OwnerError::Unknown(_))));
-            if !has_ended || ended_token.replace(token) == Some(token) {
+            let has_failed_before = ended_token == Some(token);
+            if !has_ended || has_failed_before {
                 return result.map_err(|error| unknown_outcome.unwrap_or(error));
             }
+            ended_token = Some(token);
+
             // If the next attempt fails, this one may still have taken effect.
             if let Err(error @ Error::Owner(OwnerError::Unknown(_))) = result {
                 unknown_outcome = Some(error);
@@ -292,8 +297,9 @@ impl AppWrites {
             };
             loop {
                 let result = router.route(&actor, &mut request).await;
-                // A write without a number has its owner on this node, so no state comes with the
-                // turns of its token.
+                // The host tracks writes to know whether the state that a remote owner sends along
+                // with a turn is current. A write without a number has its owner on this node,
+                // which sends no state.
                 if author.number.is_some() {
                     host.finish_write(&actor, author.token, classify_write(&result));
                 }
@@ -302,9 +308,11 @@ impl AppWrites {
                 // the instance has a token of the next owner. Each further attempt needs another
                 // hand-over.
                 let is_fenced = matches!(result, Err(Error::Owner(OwnerError::Fenced)));
-                let renewed = is_fenced
-                    .then(|| host.renewed_token(&actor, instance, author.token))
-                    .flatten();
+                let renewed = if is_fenced {
+                    host.renewed_token(&actor, instance, author.token)
+                } else {
+                    None
+                };
                 let (Some((token, number)), ActorRequest::Commit { author: sent, .. }) =
                     (renewed, &mut request)
                 else {
@@ -349,8 +357,8 @@ impl AppWrites {
 
     /// Acquires the ticket for a change of a reminder.
     ///
-    /// Also returns `None` if the request comes from outside the instance: it has another trace, or
-    /// the instance is in doubt and has no turn.
+    /// Also returns `None` if the request comes from outside the instance: it has a different
+    /// trace, or the instance awaits its removal and has no turn.
     async fn acquire_reminder_ticket(
         &self,
         actor: &ActorKey,

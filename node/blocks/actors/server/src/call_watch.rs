@@ -1,8 +1,8 @@
 //! Logs slow turns and long waits, and breaks deadlocks.
 //!
 //! Each owner checks its own calls once a second. It queries the other nodes only while one of its
-//! calls is stuck behind a turn. All nodes choose the same victim of a cycle, and only the owner of
-//! the victim logs the cycle and fails the call. The rules are pure code in
+//! calls is stuck behind a turn. All nodes choose the same *victim* of a cycle, the call that has
+//! to fail, and only the owner of the victim logs the cycle and fails the call. The rules are in
 //! `node/blocks/actors/core/src/deadlock.rs`.
 
 use std::collections::BTreeMap;
@@ -26,8 +26,9 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The age from which a call is included in the search for cycles.
 const STUCK_AFTER: Duration = Duration::from_millis(500);
-/// The delay after a survey, per call in it, up to `MAX_COOLDOWN`. Under
-/// overload many calls are stuck, and the surveys of all owners would add to the load.
+/// The delay after a *survey* (a query of all nodes for their calls), per call in it, up to
+/// `MAX_COOLDOWN`. Under overload many calls are stuck, and the surveys of all owners would add to
+/// the load.
 const COOLDOWN_PER_CALL: Duration = Duration::from_millis(1);
 const MAX_COOLDOWN: Duration = Duration::from_secs(5);
 /// The maximum number of slow calls, and of cycles, that one check logs.
@@ -51,7 +52,8 @@ impl DeadlockWatch {
                 let cycle_in = self.break_cycles().await;
                 let slow_in = self.log_slow_calls();
 
-                // A call that begins now must be seen before its time is up.
+                // Sleep no longer than the shortest limit, so that a call which begins now is seen
+                // before it reaches that limit. A limit of zero is turned off.
                 let limits = [self.limits.slow_call, self.limits.deadlock]
                     .into_iter()
                     .filter(|time| !time.is_zero());
@@ -70,7 +72,8 @@ impl DeadlockWatch {
         }
     }
 
-    /// Reports a problem for each type with a turn that has run for longer than a call waits.
+    /// Reports a problem for each type with a turn that has run for longer than a call may wait for
+    /// its turn.
     fn report_stuck_turns(&self) {
         let owned = self.owners.serving();
         let turns = owned
@@ -94,7 +97,11 @@ impl DeadlockWatch {
 
     /// Logs the slow calls, and returns the time until the next call becomes slow.
     fn log_slow_calls(&self) -> Option<Duration> {
-        let after = Some(self.limits.slow_call).filter(|after| !after.is_zero())?;
+        let after = self.limits.slow_call;
+        if after.is_zero() {
+            return None;
+        }
+
         let mut slow = SlowCalls::default();
         for state in self.owners.serving() {
             state

@@ -105,7 +105,7 @@ pub struct HostCounters {
     pings: IntCounter,
 }
 
-/// The callbacks of the runtime itself.
+/// The calls of an actor that the runtime itself makes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Callback {
     Reminder,
@@ -127,6 +127,7 @@ impl Default for HostCounters {
             let opts = Opts::new(format!("dapr_runtime_actor_{name}_total"), help);
             IntCounterVec::new(opts, outcome_labels).expect("the names are valid")
         };
+        let type_label = ["actor_type"];
         let outcome_labels = ["actor_type", "success"];
         let turns = seconds_histogram(
             "callboard_hosted_turn_seconds",
@@ -134,21 +135,21 @@ impl Default for HostCounters {
         );
 
         Self {
-            turns: HistogramVec::new(turns, &outcome_labels[..1]).expect("the names are valid"),
+            turns: HistogramVec::new(turns, &type_label).expect("the names are valid"),
             deactivated: counter(
                 "deactivated",
                 "Actors that the app has removed.",
-                &outcome_labels[..1],
+                &type_label,
             ),
             not_deactivated: counter(
                 "deactivated_failed",
                 "Actors that the app did not remove when asked.",
-                &outcome_labels[..1],
+                &type_label,
             ),
             moved: counter(
                 "rebalanced",
                 "Actors that the app had to give up for another host.",
-                &outcome_labels[..1],
+                &type_label,
             ),
             reminders: counter(
                 "reminders_fired",
@@ -163,7 +164,7 @@ impl Default for HostCounters {
             dropped_ticks: counter(
                 "timers_dropped",
                 "Ticks whose timer did not exist any more.",
-                &outcome_labels[..1],
+                &type_label,
             ),
             carried_reads: IntCounter::new(
                 "callboard_carried_reads_total",

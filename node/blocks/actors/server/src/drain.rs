@@ -1,5 +1,9 @@
 //! What the actor runtime does before the node stops: running turns finish, other nodes take over,
 //! and the app gets a `DELETE` for each of its actors.
+//!
+//! Where no other node can take over, new calls are *held* back, except those that a running turn
+//! may need (`FinalDrain`). Turns that outlast their deadline are *cut off*: the node stops waiting
+//! for them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +80,8 @@ impl ActorDrain<'_> {
         )
         .await;
 
-        // A turn that waits for a held call now gets an error, and may then end in time.
+        // Closing, below, refuses the held calls. A turn that waits for one of them gets an error,
+        // and may then end in time with its work half done, so report that.
         let is_blocked = clock::monotonic() >= turn_deadline && self.has_blocked_turns();
         if is_blocked {
             let summary = "a stop has refused calls that running turns may have needed, so those \
@@ -149,7 +154,8 @@ impl ActorDrain<'_> {
     /// dropped.
     async fn serve_nested_calls(&self, deadline: Instant) {
         let mut final_drain = FinalDrain::new(clock::monotonic(), deadline);
-        // In a rollout, other apps take all calls, and the owners need not be asked.
+        // Query the owners only once a call is held back. In a rollout none is, because other apps
+        // take all calls.
         while !self.stop.has_held_call() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }

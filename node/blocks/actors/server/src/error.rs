@@ -14,14 +14,15 @@ pub enum Error {
     /// happened.
     #[error("actor runtime is closed")]
     Closed,
-    /// No app hosts the type. The second field is empty, or ": " and why this node's own app cannot
-    /// say what it hosts.
+    /// No app hosts the type. The second field is a suffix for the message: empty, or ": " and the
+    /// reason why this node's own app cannot say what it hosts.
     #[error("did not find address for actor '{0}'{1}")]
     NoHost(ActorKey, String),
     /// The app wrote state for an actor that is not active in it.
     #[error("actor instance is missing")]
     NotActive,
-    /// The write may come from a handler whose turn was cut off. Nothing was written.
+    /// The write may come from a handler whose turn the node has stopped waiting for. Nothing was
+    /// written.
     #[error("actor instance is missing: {0}")]
     Orphan(#[from] OrphanWrite),
     /// The actor has no reminder of this name.

@@ -1,5 +1,5 @@
-//! Firings that an operator requests: of a reminder or job outside its schedule, or of a dropped
-//! firing again.
+//! Firings that an operator requests: of a reminder or job outside its schedule, or a repetition of
+//! a *dropped* firing, one that was given up.
 //!
 //! Such a firing changes nothing that is stored, and gets one attempt: the operator sees its
 //! response. A reminder runs in an ordinary turn of its actor. A job has no turn, so it may run at
@@ -49,8 +49,9 @@ impl ExtraFiring {
         } = self;
         let Some(app_id) = job::parse_app_id(&actor.actor_type) else {
             let call = reminder_callback(&actor, &name, data.as_deref(), step);
+            let deadline = None;
             return router
-                .turn(&Arc::new(ActorTurn::call(actor, call, None)))
+                .turn(&Arc::new(ActorTurn::call(actor, call, deadline)))
                 .await;
         };
 

@@ -5,7 +5,10 @@
 //! has read too many rows, or large ones, it ends early and reports where the next request
 //! continues, so that no match is lost.
 //!
-//! The filters are pure code. The caller of [`walk`] passes the function that reads the rows.
+//! The filters do no I/O. The caller of [`walk`] passes the function that reads the rows.
+//!
+//! Two other things are stored under actor keys: a *bucket* holds keys of the state API, and a
+//! *companion* holds further rows of a workflow instance, in a namespace that sorts last.
 
 use std::collections::BTreeSet;
 
@@ -87,7 +90,10 @@ where
         return Ok(FilteredRows { rows, more: None });
     };
 
-    let mut after = after.map_or_else(|| start.clone(), |after| after.max(start.clone()));
+    let mut after = match after {
+        Some(after) => after.max(start),
+        None => start,
+    };
     let mut visited = 0;
     let mut bytes = 0;
     loop {
@@ -97,7 +103,7 @@ where
 
         for row in page {
             let row_position = position(&row);
-            // The filter has skipped this row.
+            // An earlier `SkipTo` has moved the scan past this row.
             if row_position <= after {
                 continue;
             }
@@ -208,6 +214,7 @@ impl<F: RowFilter, W: Fn(&ActorKey) -> bool> RowFilter for ExportedRows<F, W> {
                 FilterVerdict::SkipTo(after_actor(actor))
             }
         } else if verdict == FilterVerdict::Stop {
+            // The companions sort after all other rows, so the scan must go on to them.
             FilterVerdict::SkipTo(before_actor(COMPANIONS_NAMESPACE, "", ""))
         } else {
             verdict
@@ -223,9 +230,10 @@ impl<F: RowFilter, W: Fn(&ActorKey) -> bool> RowFilter for ExportedRows<F, W> {
 /// to that start.
 pub fn evaluate_from_start(filter: &impl RowFilter, actor: &ActorKey, key: &str) -> FilterVerdict {
     match filter.evaluate(actor, key) {
-        FilterVerdict::SkipTo(to) => filter.start().map_or(FilterVerdict::Stop, |start| {
-            FilterVerdict::SkipTo(to.max(start))
-        }),
+        FilterVerdict::SkipTo(to) => match filter.start() {
+            Some(start) => FilterVerdict::SkipTo(to.max(start)),
+            None => FilterVerdict::Stop,
+        },
         verdict @ (FilterVerdict::Match | FilterVerdict::Stop) => verdict,
     }
 }
@@ -254,6 +262,7 @@ impl ActorRows<'_> {
 
 impl RowFilter for ActorRows<'_> {
     fn start(&self) -> Option<ScanPosition> {
+        // Rows sort by type before id, so the id narrows the start only together with a type.
         let id = self.actor_type.and(self.id).unwrap_or_default();
         Some(before_actor(
             self.namespace,
@@ -353,7 +362,7 @@ fn match_key_prefix(actor: &ActorKey, key: &str, key_prefix: &str) -> FilterVerd
     if key.starts_with(key_prefix) {
         FilterVerdict::Match
     } else if key < key_prefix {
-        // This position is right before the first key that may match.
+        // A skip includes its position, so stop short of the prefix, which may itself be a key.
         let mut predecessor = key_prefix.to_owned();
         predecessor.pop();
         FilterVerdict::SkipTo((actor.clone(), predecessor))
@@ -372,19 +381,20 @@ impl<'a, A: Fn(&str) -> &'a str> RowFilter for StateRowsByPrefix<'a, A> {
     }
 
     fn evaluate(&self, actor: &ActorKey, key: &str) -> FilterVerdict {
+        let Self(actor_rows) = self;
         match StateBucket::from_storage_key(actor)
-            .filter(|bucket| bucket.namespace == self.0.namespace)
+            .filter(|bucket| bucket.namespace == actor_rows.namespace)
         {
             Some(bucket) => {
                 let bucket_prefix = bucket.full_key_prefix();
-                match self.0.prefix.strip_prefix(&*bucket_prefix) {
+                match actor_rows.prefix.strip_prefix(&*bucket_prefix) {
                     Some(rest) => match_key_prefix(actor, key, rest),
-                    None if bucket_prefix.starts_with(self.0.prefix) => FilterVerdict::Match,
+                    None if bucket_prefix.starts_with(actor_rows.prefix) => FilterVerdict::Match,
                     None => FilterVerdict::SkipTo(after_actor(actor)),
                 }
             }
-            None => match self.0.evaluate(actor, key) {
-                FilterVerdict::Stop if *actor.namespace == *self.0.namespace => {
+            None => match actor_rows.evaluate(actor, key) {
+                FilterVerdict::Stop if *actor.namespace == *actor_rows.namespace => {
                     FilterVerdict::SkipTo(self.first_bucket())
                 }
                 verdict @ (FilterVerdict::Match
@@ -493,8 +503,8 @@ pub fn before_actor(namespace: &str, actor_type: &str, id: &str) -> ScanPosition
     (ActorKey::new(namespace, actor_type, id), String::new())
 }
 
-/// Returns the position after all actors, buckets and marks of a namespace. The keys of the last
-/// two continue it with a NUL.
+/// Returns the position after all rows of a namespace, including those of its buckets and of
+/// pub/sub. Their internal namespaces append a NUL to its name, so they sort before `\x01`.
 pub fn after_namespace(namespace: &str) -> ScanPosition {
     before_actor(&format!("{namespace}\x01"), "", "")
 }

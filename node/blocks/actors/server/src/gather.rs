@@ -23,7 +23,7 @@ use crate::protocol::owner_error::Error as OwnerError;
 use crate::protocol::scan::{self, ListedRow, PAGE_BYTES, PartitionScan, RowList, ScanPage};
 use crate::router::{ActorRouter, RouteTarget};
 
-/// How many rows of a bucket are read at a time.
+/// How many state rows of one actor or bucket are read at a time.
 const STATE_PAGE_ROWS: usize = 1_000;
 /// How many dropped firings a partition keeps.
 pub(crate) const MAX_DROPPED_FIRINGS: usize =
@@ -60,7 +60,7 @@ impl RowGatherer {
             more: false,
         };
 
-        // One after the other, so that few rows are in memory.
+        // Query the partitions one after the other, so that few rows are in memory.
         let mut pending = VecDeque::from_iter(self.router.partitions.map().ranges());
         while let Some(range) = pending.pop_front() {
             match self.list(range, &scan, deadline).await {
@@ -77,7 +77,8 @@ impl RowGatherer {
         Ok(gathered)
     }
 
-    /// Reads one page of a bucket: the rows after the key `after`, in order. The second value says
+    /// Reads one page of the state of an actor, or of a *bucket* (keys of the state API that are
+    /// stored like an actor): the rows after the key `after`, in order. The second value says
     /// whether there may be more.
     pub async fn state_page(
         &self,
@@ -207,12 +208,15 @@ impl<R: ListedRow> GatheredRows<R> {
         self.rows.sort_by(order);
 
         let mut bytes = 0;
-        let fits = |row: &&R| {
-            let fits = bytes < PAGE_BYTES;
+        let mut keep_count = 0;
+        for row in self.rows.iter().take(limit) {
+            if bytes >= PAGE_BYTES {
+                break;
+            }
             bytes += row.size();
-            fits
-        };
-        let keep_count = self.rows.iter().take(limit).take_while(fits).count();
+            keep_count += 1;
+        }
+
         self.more |= keep_count < self.rows.len();
         self.rows.truncate(keep_count);
     }

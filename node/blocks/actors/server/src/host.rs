@@ -16,7 +16,7 @@
 //!   removal              how an instance is removed from the app
 //!   instances            the fence and the journal, behind one lock
 //!   handlers             the handlers that run in the app, or may still run: which turn a write comes from
-//!   left_actors          what an earlier process of this node has left in the app, by the next two files
+//!   left_actors          what an earlier process of this node has left in the app, read from the next two
 //!   activation_journal   the instances that the app may still hold after a crash of this node
 //!   handler_file         the handlers that the app may still run then
 //!   write_lock           one write of an actor at a time

@@ -1,5 +1,6 @@
-//! Problems with hosts: quarantined actors, types that do not commit as the user expects, and types
-//! without a host.
+//! Reports problems with hosts to operators: types without a host, types that do not commit as the
+//! user expects, and *quarantined* actors, which this node's app may not run because it may still
+//! run an abandoned handler of theirs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,7 +87,10 @@ impl HostProblems {
     fn check_quarantine(&self) -> Option<Problem> {
         let host = self.catalog.local();
         let actors = host.handlers().expire();
-        host.hosted().filter(|hosted| !hosted.types.is_empty())?;
+        let hosts_actors = host.hosted().is_some_and(|hosted| !hosted.types.is_empty());
+        if !hosts_actors {
+            return None;
+        }
 
         let affected = match actors.len() {
             0 => return None,

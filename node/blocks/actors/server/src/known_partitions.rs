@@ -1,8 +1,8 @@
 //! How many partitions this node knows of, and so to which one it sends a key.
 //!
 //! The number is only a lower bound. An owner refuses the keys that have left it by a split, and
-//! the router tries again. By then this node has heard of the child: from the seal of its first
-//! owner, from gossip, or from the placement table.
+//! the router tries again. By then this node has heard of the new partition: from the request by
+//! which its first owner announces itself to all hosts, from gossip, or from the placement table.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -38,7 +38,7 @@ impl KnownPartitions {
         }
     }
 
-    /// Whether the partition of `range` is known to have split since.
+    /// Whether the partition of `range` is known to have split since the range was determined.
     pub(crate) fn has_split(&self, range: HashRange) -> bool {
         self.map().range(range.partition).modulus > range.modulus
     }

@@ -8,8 +8,8 @@
 //! older activation cannot write; [`owner`] says why. What an app sees is in Dapr's "Actors API
 //! reference".
 //!
-//! The rules are pure code in `callboard-actors-core`. This crate gives them their locks, tasks and
-//! messages. A module uses only modules below it:
+//! The rules are in `callboard-actors-core`, which has no clock or I/O. This crate gives them their
+//! locks, tasks and messages. A module uses only modules below it:
 //!
 //! ```text
 //!   starting           assembles the runtime when the node starts
@@ -40,6 +40,10 @@
 //!   protocol/          requests, responses and errors between nodes
 //! ```
 //!
+//! Small shared parts are `error`, `counters` (metrics), `stop_flags` (the progress of a shutdown),
+//! `cancel_set` (cancels tasks by key) and `known_partitions` (the partition count across splits).
+//! `problems`, `host_problems`, `shared_types` and `unhosted` warn operators.
+//!
 //! # Design decisions
 //!
 //! The caller's task runs its turn, under one short mutex per partition. A task per owner would
@@ -59,9 +63,9 @@
 //! turn still relays its response, so if that node stops, the turn has nine tenths of its grace
 //! time.
 //!
-//! The next holder of a shared store starts only when the last one has ended, so it cannot inherit
-//! turns. There, calls wait until no turn runs, unless a turn may need them
-//! (`node/blocks/actors/core/src/final_drain.rs`).
+//! The next holder of a shared store, the storage that the nodes of one machine use together,
+//! starts only when the previous one has ended, so it cannot inherit turns. There, calls wait until
+//! no turn runs, unless a turn may need them (`node/blocks/actors/core/src/final_drain.rs`).
 //!
 //! # Terms
 //!
@@ -73,7 +77,8 @@
 //!   *fence* refuses the turns and writes of stale activations.
 //! - An *output gate* buffers, or *holds*, an activation's writes until they commit at the end of a
 //!   turn.
-//! - A *sealed* instance is superseded or in doubt, and awaits removal.
+//! - A *sealed* instance is superseded or *in doubt* (its cached state may be outdated), and awaits
+//!   removal.
 //! - A turn is *cut* off when the node stops waiting for it.
 //! - A reminder is *parked* while its type has no host. A *step* advances it in its schedule by one
 //!   or more occurrences.
@@ -116,7 +121,7 @@
 //! 6. B sends a `Seal` to every host, which then accepts only the new epoch, and reports what is
 //!    active (`owner/takeover.rs`). A `Retoken` gives each activation a token of that epoch.
 //! 7. B serves, also the calls that the inherited turns make. For each such turn it sends an
-//!    `AwaitTurn`, to which A responds when the app has (`owner/inherited.rs`).
+//!    `AwaitTurn`, to which A responds once the app has responded (`owner/inherited.rs`).
 //! 8. After the commit, B sends its `TurnVerdict`, and A releases the response
 //!    (`owner/handed_turns.rs`).
 //!
@@ -156,10 +161,11 @@
 //!   `owner/gates.rs`, `retire`).
 //! - A running turn ends at exactly one owner; after a hand-over, its response leaves only with
 //!   that owner's verdict (`owner/handover.rs`; `owner/handed_turns.rs`).
-//! - A reminder of another trace is not part of a turn; one that a failed turn takes with it is
-//!   listed, also after a crash (`app_writes.rs`; `owner/intents.rs`).
+//! - A reminder change that comes with a different trace is not part of the running turn. One that
+//!   is lost with a failed turn is reported, even after a crash (`app_writes.rs`;
+//!   `owner/intents.rs`).
 //! - A request that has reached an app is waited for; its actor is not removed or opened again
-//!   before (`host/dispatch.rs`).
+//!   until then (`host/dispatch.rs`).
 
 // The future of a request nests router, owner and log, which is deeper than the default allows.
 #![recursion_limit = "256"]

@@ -33,7 +33,7 @@ const MAX_LISTED: usize = 1_000;
 const MAX_SLOTS_SCANNED: usize = 1 << 18;
 const SLOTS_PER_LOCK: usize = 512;
 
-/// Requests the deliveries to which a node's app has not responded yet.
+/// Requests the *deliveries*, of events and of jobs, to which a node's app has not responded yet.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RunningDeliveriesQuery {
     /// The maximum number of deliveries that a node lists.
@@ -107,6 +107,7 @@ pub(crate) async fn fetch_hosted_turns(
 
 #[derive(Serialize, Deserialize)]
 struct LiveCallsQuery {
+    /// The minimum age of the calls to report.
     least: Duration,
 }
 
@@ -204,7 +205,8 @@ impl LiveCallReporter {
             .serve_query(move |query: LiveActorQuery| self.actor(&query))
     }
 
-    /// The partitions whose lease this node holds. The calls of any other one may have moved on.
+    /// The partitions whose lease this node holds. The calls of any other partition may have a new
+    /// owner by now.
     fn owned(&self) -> Vec<Arc<OwnerState>> {
         self.owners
             .serving()
@@ -216,6 +218,7 @@ impl LiveCallReporter {
     fn calls(&self, min_age: Duration) -> CallsResponse {
         let owned = self.owned();
         let before = clock::monotonic().saturating_sub(min_age);
+        // For each call: whether it waits, and since when it has waited or run.
         let starts: Vec<(bool, Instant)> = owned
             .iter()
             .flat_map(|state| state.scheduler.calls.ages())
@@ -257,13 +260,15 @@ impl LiveCallReporter {
         };
         let mut visited = 0;
         let mut bytes = 0;
-        for state in owned.iter().filter(|state| state.id().0 >= query.from.0) {
+        let (from_partition, from_slot) = query.from;
+        for state in owned.iter().filter(|state| state.id().0 >= from_partition) {
             let partition = state.id().0;
-            let mut next_slot = Some(if partition == query.from.0 {
-                query.from.1
+            let first_slot = if partition == from_partition {
+                from_slot
             } else {
                 0
-            });
+            };
+            let mut next_slot = Some(first_slot);
             while let Some(from) = next_slot {
                 if visited >= MAX_SLOTS_SCANNED {
                     return ActivationsResponse {
@@ -273,8 +278,8 @@ impl LiveCallReporter {
                 }
 
                 visited += SLOTS_PER_LOCK;
-                let found;
-                (found, next_slot) = state.activations_from((from, SLOTS_PER_LOCK), filter);
+                let (found, continue_at) = state.activations_from((from, SLOTS_PER_LOCK), filter);
+                next_slot = continue_at;
                 for (slot, summary) in found {
                     if response.actors.len() >= query.limit.min(MAX_LISTED)
                         || bytes >= MAX_NAME_BYTES
@@ -330,13 +335,14 @@ impl LiveCallReporter {
 fn count_and_cutoff(calls: &[(bool, Instant)], waits: bool, before: Instant) -> (usize, Instant) {
     let mut starts: Vec<Instant> = calls
         .iter()
-        .filter(|age| age.0 == waits)
-        .map(|age| age.1)
+        .filter(|(is_waiting, _)| *is_waiting == waits)
+        .map(|(_, since)| *since)
         .collect();
     let count = starts.len();
 
     let cutoff = if count > MAX_REPORTED_CALLS {
-        before.min(*starts.select_nth_unstable(MAX_REPORTED_CALLS).1)
+        let (_, start_at_limit, _) = starts.select_nth_unstable(MAX_REPORTED_CALLS);
+        before.min(*start_at_limit)
     } else {
         before
     };
@@ -344,14 +350,20 @@ fn count_and_cutoff(calls: &[(bool, Instant)], waits: bool, before: Instant) -> 
 }
 
 /// Keeps the first calls, as far as their names fit into one response.
-fn within_budget(calls: Vec<LiveCall>) -> Vec<LiveCall> {
+fn within_budget(mut calls: Vec<LiveCall>) -> Vec<LiveCall> {
     let mut bytes = 0;
-    let fits = |call: &LiveCall| {
+    let mut keep_count = 0;
+    for call in &calls {
         bytes +=
             call.namespace.len() + call.actor_type.len() + call.actor_id.len() + call.method.len();
-        bytes <= MAX_NAME_BYTES
-    };
-    calls.into_iter().take_while(fits).collect()
+        if bytes > MAX_NAME_BYTES {
+            break;
+        }
+        keep_count += 1;
+    }
+
+    calls.truncate(keep_count);
+    calls
 }
 
 fn live_activation(state: &OwnerState, summary: &ActivationSummary) -> LiveActivation {

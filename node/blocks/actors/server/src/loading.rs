@@ -21,7 +21,8 @@ use crate::protocol::load::{self, BatchOutcome, LoadedActor, PartitionLoad};
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::router::{ActorRouter, RouteTarget};
 
-/// The maximum number of actors in one entry. Each holds one of the partition's turns meanwhile.
+/// The maximum number of actors in one log entry. Each of them is locked by an exclusive turn until
+/// the entry is committed.
 const MAX_BATCH_ACTORS: usize = 512;
 /// The maximum bytes of rows in one entry, unless one actor has more. A large entry delays the
 /// writes behind it.
@@ -71,8 +72,7 @@ impl BatchLoader {
         total
     }
 
-    /// Sends a load without actors to every partition. One that fails does not keep it from the
-    /// others.
+    /// Sends a load without actors to every partition. It is sent to all of them even if one fails.
     pub async fn broadcast(&self, load: PartitionLoad) -> Result<(), Error> {
         let load = &load;
         self.router
@@ -99,35 +99,37 @@ impl BatchLoader {
             actors, positions, ..
         } in batches
         {
-            if !has_failed {
-                let load = PartitionLoad {
-                    terms,
-                    actors,
-                    ..PartitionLoad::default()
-                };
-                match self.send(range, &load).await {
-                    Ok(outcome) => {
-                        total.of_actors += outcome.of_actors;
-                        total.of_stores += outcome.of_stores;
-                        total.left.extend(
-                            outcome
-                                .left
-                                .into_iter()
-                                .filter_map(|index| positions.get(index).copied()),
-                        );
-                        continue;
-                    }
-                    Err(error) => {
-                        tracing::debug!(
-                            partition = %range.partition,
-                            %error,
-                            "a batch of imported rows has failed"
-                        );
-                    }
-                }
-                has_failed = true;
+            if has_failed {
+                total.left.extend(positions);
+                continue;
             }
-            total.left.extend(positions);
+
+            let load = PartitionLoad {
+                terms,
+                actors,
+                ..PartitionLoad::default()
+            };
+            match self.send(range, &load).await {
+                Ok(outcome) => {
+                    total.of_actors += outcome.of_actors;
+                    total.of_stores += outcome.of_stores;
+                    total.left.extend(
+                        outcome
+                            .left
+                            .into_iter()
+                            .filter_map(|index| positions.get(index).copied()),
+                    );
+                }
+                Err(error) => {
+                    tracing::debug!(
+                        partition = %range.partition,
+                        %error,
+                        "a batch of imported rows has failed"
+                    );
+                    has_failed = true;
+                    total.left.extend(positions);
+                }
+            }
         }
         total
     }
@@ -197,6 +199,7 @@ impl BatchLoader {
 
 /// Adds the actor to the last batch if it fits, else to a new one.
 fn add_to_batches(batches: &mut Vec<PlannedBatch>, index: usize, loaded: LoadedActor) {
+    // An invalid operation counts as a full batch, so that its actor does not fail the others.
     let bytes: usize = loaded
         .ops
         .iter()

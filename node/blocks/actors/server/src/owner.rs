@@ -37,8 +37,9 @@
 //! ```
 //!
 //! They share `context` (the node's settings and clients), `table` (an epoch's mutable state),
-//! `reminder_shares` (permits for reminder turns) and `held_intent` (the guard of an intent). The
-//! crate's root defines the terms.
+//! `reminder_shares` (permits for reminder turns) and `held_intent` (the guard of an intent). An
+//! *output gate* buffers, or *holds*, the writes of a turn until it ends. An *intent* records a
+//! reminder change that is held there. The crate's root defines the other terms.
 //!
 //! Each epoch has its own instance of the types from `state` to `scheduler`. All that changes in an
 //! epoch is in one table behind one mutex, which is never held across an `await`. A task that was

@@ -1,5 +1,5 @@
-//! The cache in which the router looks up owners. Gossip, seals and refusals fill it, so an entry
-//! is only a hint.
+//! The cache in which the router looks up owners. It is filled from gossip, from new owners that
+//! announce their epochs, and from refusals that name a better owner, so an entry is only a hint.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,8 @@ impl OwnerCache {
     pub fn update(&self, partition: PartitionId, epoch: Epoch, owner: NodeId) {
         let mut owners = self.owners.lock();
         let entry = owners.entry(partition).or_insert((epoch, owner));
-        if epoch >= entry.0 && *entry != (epoch, owner) {
+        let (known_epoch, _) = *entry;
+        if epoch >= known_epoch && *entry != (epoch, owner) {
             *entry = (epoch, owner);
         }
         drop(owners);

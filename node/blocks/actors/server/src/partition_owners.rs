@@ -19,7 +19,8 @@ use crate::protocol::convert_handover;
 
 /// How long the next owner has to accept a hand-over. Calls continue meanwhile.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long calls wait for the next owner to confirm the notice of a hand-over.
+/// How long calls wait for the next owner to confirm the *notice* of a hand-over, which lists the
+/// running turns.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handle of the owners; clones share them. As the [`ApplyObserver`] of the logs, it passes applied

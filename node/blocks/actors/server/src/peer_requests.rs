@@ -75,7 +75,7 @@ async fn handle_handover_offer(
         return Err(PeerFailure::rejected("this node stops"));
     }
 
-    // The registry has a log, but no actors.
+    // The service registry's partition has a log but no actors, so it has no `PartitionOwner`.
     let partition = PartitionId(offer.partition);
     if partition != PartitionId::REGISTRY {
         find_owner(&actors, partition)?;
@@ -117,11 +117,15 @@ async fn handle_turn_verdict(
     handed: HandedTurns,
     verdict: wire::TurnVerdict,
 ) -> Result<wire::Nothing, PeerFailure> {
-    let error = verdict.error.map(|error| failure::decode(error).0);
-    handed.conclude(verdict.number, error.map_or(Ok(()), Err));
+    let result = match verdict.error.map(failure::decode) {
+        Some((error, _owner_hint)) => Err(error),
+        None => Ok(()),
+    };
+    handed.conclude(verdict.number, result);
     Ok(wire::Nothing {})
 }
 
+/// Handles a *seal*, by which a new owner makes this host refuse the tokens of older epochs.
 async fn handle_seal(
     (actors, host): (Actors, Arc<HostService>),
     from: Arc<PeerId>,
@@ -135,7 +139,8 @@ async fn handle_seal(
     Ok(host.seal(from.node, seal))
 }
 
-/// Responds to the ping of a host with the partitions that this node owns at this moment.
+/// Responds to the ping of a host with the partitions that this node owns at this moment, which
+/// renews the host's leases for them.
 async fn handle_ping(
     (actors, hosts): (Actors, HostClient),
     from: Arc<PeerId>,
@@ -152,15 +157,20 @@ async fn handle_ping(
         session: ping.session,
         at: Instant(ping.lease_end),
     };
-    let (owned, others): (Vec<_>, Vec<_>) = actors
-        .owners()
-        .all()
-        .into_iter()
-        .partition(|owner| owner.renew_host_lease(host, lease_end));
+    let mut partitions = Vec::new();
+    let mut others = Vec::new();
+    for owner in actors.owners().all() {
+        let is_renewed = owner.renew_host_lease(host, lease_end);
+        if is_renewed {
+            partitions.push(owner.id().0);
+        } else {
+            others.push(owner);
+        }
+    }
     let handing = others.iter().filter(|owner| owner.is_handing_over());
 
     Ok(wire::Pong {
-        partitions: owned.iter().map(|owner| owner.id().0).collect(),
+        partitions,
         handing: handing.map(|owner| owner.id().0).collect(),
     })
 }

@@ -1,4 +1,5 @@
-//! The kinds of problems of actors. Each has a row in `deploy/docs/problems.md`.
+//! The kinds of problems that the actor runtime reports to operators. Each has a severity, a name
+//! and a rank by which lists are ordered, and a row in `deploy/docs/problems.md`.
 
 callboard_base::problem_kinds! {
     /// Calls of actors wait for each other.

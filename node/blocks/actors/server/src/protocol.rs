@@ -6,6 +6,9 @@
 //!
 //! `convert`, `convert_handover` and `failure` encode these values as messages of `calls.proto`,
 //! and decode them. A message that is incomplete is refused there and changes nothing.
+//!
+//! `actor_turn`, `handover`, `load` and `scan` have the types for turns, changes of owner, bulk
+//! writes and lists. `owner_error` and `host_error` say why an owner or a host fails a request.
 
 mod actor_turn;
 pub mod convert;
@@ -61,24 +64,24 @@ pub enum ActorRequest {
     State {
         /// The key as the app names it, without the actor's prefix.
         key: String,
-        /// The node whose app reads. `None` for an operator or the node itself, which see no held
-        /// writes.
+        /// The node whose app reads. `None` for an operator or the node itself, which see no
+        /// uncommitted writes of a turn.
         app: Option<NodeId>,
     },
     /// Read one reminder.
     Reminder {
         /// The reminder's name, unique among the reminders of the actor.
         name: String,
-        /// The node whose app reads. `None` for an operator or the node itself, which see no held
-        /// writes.
+        /// The node whose app reads. `None` for an operator or the node itself, which see no
+        /// uncommitted writes of a turn.
         app: Option<NodeId>,
     },
     /// Read the actor's first `limit` reminders, ordered by name.
     Reminders {
         /// The maximum number of reminders to return.
         limit: usize,
-        /// The node whose app reads. `None` for an operator or the node itself, which see no held
-        /// writes.
+        /// The node whose app reads. `None` for an operator or the node itself, which see no
+        /// uncommitted writes of a turn.
         app: Option<NodeId>,
     },
     /// End the actor's activation, then delete its state and reminders in one commit.
@@ -201,8 +204,8 @@ pub struct WriteAuthor {
     pub origin: WriteOrigin,
 }
 
-/// Marks the first response of an activation: its host is crowded, so the owner ends idle
-/// activations there.
+/// Marks the first response of an activation: its host is short of memory or near its limit of
+/// actors, so the owner ends idle activations there.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CrowdedHost;
 
@@ -210,7 +213,8 @@ pub(crate) struct CrowdedHost;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StateWasRead;
 
-/// When the lease that a host has requested in a ping ends. The owner only sends it back.
+/// When the lease that a host has requested in a ping expires. The owner only sends it back, as the
+/// limit for state that travels with a turn.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HostLeaseEnd {
     /// The number of the ping's session.

@@ -3,7 +3,7 @@
 //!
 //! [`ActorRouter::call_owner`] retries a request that certainly had no effect until its time is up.
 //! It never retries a request that may have had an effect, unless the request is idempotent or has
-//! an idempotency key. The rule itself is pure code in `node/blocks/actors/core/src/router.rs`.
+//! an idempotency key. The rule itself is in `node/blocks/actors/core/src/router.rs`.
 //!
 //! The router looks up owners in the [`OwnerCache`], which may be out of date. A wrong entry does
 //! no harm: the called node refuses, and names the owner that it knows of.
@@ -48,7 +48,8 @@ use crate::stop_flags::StopFlags;
 
 /// The delay before a retry, unless the ownership changes earlier.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// The additional retry delay for a quarantined actor, because a quarantine lasts for many seconds.
+/// The additional retry delay for a quarantined actor, whose app may still run an abandoned handler
+/// of it. That lasts for many seconds.
 const QUARANTINE_BACKOFF: Duration = Duration::from_millis(200);
 /// How many hosted types the error names if no app hosts the requested one.
 const MAX_TYPES_IN_ERROR: usize = 8;
@@ -202,11 +203,12 @@ impl ActorRouter {
     /// Lists some hosted types of the actor's namespace, as the end of an error message.
     fn describe_hosted_types(&self, actor: &ActorKey) -> String {
         let directory = self.catalog.directory().borrow().clone();
-        let local_types = self
-            .catalog
-            .local()
-            .hosted()
-            .filter(|_| actor.namespace == self.namespace);
+        let is_local_namespace = actor.namespace == self.namespace;
+        let local_types = if is_local_namespace {
+            self.catalog.local().hosted()
+        } else {
+            None
+        };
         let others = directory
             .types
             .keys()
@@ -292,8 +294,8 @@ impl ActorRouter {
             };
 
             self.counters.record_failure(&error);
-            // The turn had begun, so a call that may run again has its whole time to wait for the
-            // next one.
+            // The turn had begun before it was cut off, so a call that may run again has its whole
+            // time to wait for the next one.
             if let (OwnerError::Cut, ActorRequest::Turn(turn)) = (&error, &mut *request) {
                 *turn = Arc::new(turn.for_retry());
                 was_cut = true;
@@ -328,7 +330,7 @@ impl ActorRouter {
         }
     }
 
-    /// Refuses a request for a reserved actor type, or for a shard of another partition.
+    /// Refuses a request for a reserved actor type, or for a topic shard of another partition.
     fn validate(&self, actor: &ActorKey, request: &ActorRequest) -> Result<(), Error> {
         if actor.is_service_key()
             && !matches!(
@@ -625,11 +627,11 @@ impl ActorRouter {
     }
 
     /// Whether the node stops and therefore refuses to begin this turn. A call from inside a
-    /// running turn is still allowed, because the running turn needs it to end.
+    /// running turn is still allowed, because the running turn needs it in order to end.
     fn refuses_to_begin(&self, request: &ActorRequest) -> bool {
-        let begins =
-            request.timeout().is_some() && request.turn().is_none_or(|turn| turn.chain.is_none());
-        begins && self.stop.is_closed()
+        let needs_turn = request.timeout().is_some();
+        let is_nested = request.turn().is_some_and(|turn| turn.chain.is_some());
+        needs_turn && !is_nested && self.stop.is_closed()
     }
 
     /// Handles a request that another node has forwarded, or refuses it and names the owner, if
@@ -644,6 +646,7 @@ impl ActorRouter {
         let (actor, request) = convert::decode_actor_request(self.cluster, message)
             .map_err(wire::ActorError::malformed)?;
 
+        // A turn may wait for long, so its body counts against this node's memory limit.
         let is_turn = matches!(request, ActorRequest::Turn(_));
         let memory = is_turn.then(|| HeldMemory::for_body(length)).transpose();
         let _memory = memory.map_err(|_| {
@@ -704,7 +707,7 @@ impl ActorRouter {
     }
 }
 
-/// Whether a write names a shard that does not belong to the actor's partition.
+/// Whether a write names a topic shard that does not belong to the actor's partition.
 ///
 /// The log would store such events, and a second owner would deliver other events with the same
 /// positions. The shard must stay with the actor through all splits, because this node may not know

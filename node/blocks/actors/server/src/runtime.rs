@@ -1,5 +1,9 @@
 //! The handle of the actor runtime: it starts the parts, and has one method for each operation of
 //! the APIs.
+//!
+//! Most methods send a request through the router to the actor's owner. A turn is *cut off* when
+//! the node has stopped waiting for it, and its writes are *held* if they are buffered until its
+//! end. The crate's root defines the other terms.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -199,7 +203,11 @@ impl Actors {
             host: host.clone(),
             meta,
             may_store: config.role.is_none(),
-            neighbours: local_nodes.filter(|_| config.join.is_empty()),
+            neighbours: if config.join.is_empty() {
+                local_nodes
+            } else {
+                None
+            },
             tasks: tasks.clone(),
         };
         tasks.spawn(TaskKind::Service, "register-types", registrar.run());
@@ -325,7 +333,8 @@ impl Actors {
         &self.inner.router.owners
     }
 
-    /// The router's cache of partition owners, which gossip and seals update.
+    /// The router's cache of partition owners, which gossip and the announcements of new owners
+    /// update.
     pub fn owner_cache(&self) -> &OwnerCache {
         &self.inner.router.owner_cache
     }
@@ -433,6 +442,8 @@ impl Actors {
     }
 
     async fn call_service(&self, request: ServiceRequest) -> Result<Bytes, Error> {
+        // The router needs an actor key. This one is a placeholder: the request names its
+        // partition.
         let service_key = self.key(
             Arc::from(&*request.service),
             request.range.partition.0.to_string().into(),
@@ -497,8 +508,8 @@ impl Actors {
     ///
     /// # Errors
     ///
-    /// [`Error::Orphan`] if that turn was cut off, whenever it commits. Its events must not be
-    /// stored.
+    /// [`Error::Orphan`] if that turn was cut off, whether or not it commits at its end. Its events
+    /// must not be stored.
     pub fn find_gated_turn(&self, span: SpanContext) -> Result<Option<ActorKey>, Error> {
         Ok(self.inner.host.handlers().gated_turn(span)?)
     }
@@ -649,7 +660,8 @@ impl Actors {
             .await
     }
 
-    /// Begins or ends the hold of a restore in all partitions.
+    /// Begins or ends the *hold* of a restore, its exclusive use of the data that it covers, in all
+    /// partitions.
     ///
     /// # Errors
     ///
@@ -702,8 +714,8 @@ impl Actors {
     /// Whether this node's app hosts the actor's type, or has the actor itself.
     ///
     /// An actor that is active in the app counts as hosted, even if the app shuts down and takes no
-    /// more calls. Its instance is then in doubt, but its last turn may still set reminders and
-    /// timers.
+    /// more calls. Its instance then awaits its removal, but its last turn may still set reminders
+    /// and timers.
     pub(crate) async fn hosts_actor(&self, actor: &ActorKey) -> bool {
         let host = &self.inner.host;
         host.is_active(actor)
@@ -844,8 +856,8 @@ impl Actors {
         router.call_owner(actor, request).await
     }
 
-    /// Reads the first `limit` reminders that `source` can delete. Another trace cannot delete what
-    /// a turn holds.
+    /// Reads the first `limit` reminders that `source` can delete. A request from outside the
+    /// running turn does not see that turn's held reminders.
     ///
     /// # Errors
     ///
@@ -919,8 +931,8 @@ impl Actors {
 
 /// Lists. None of them activates an actor.
 impl Actors {
-    /// Reads one page of a bucket: the rows after the key `after`, in order. The second value says
-    /// whether there may be more.
+    /// Reads one page of the state of an actor, or of a bucket of the state API: the rows after the
+    /// key `after`, in order. The second value says whether there may be more.
     ///
     /// # Errors
     ///
@@ -995,7 +1007,9 @@ impl Actors {
         after: Option<ScanPosition>,
         limit: usize,
     ) -> Result<GatheredRows<ReminderRow>, Error> {
-        let by_name = |a: &ReminderRow, b: &ReminderRow| (&a.0, &a.1).cmp(&(&b.0, &b.1));
+        let by_name = |(actor_a, name_a, _): &ReminderRow, (actor_b, name_b, _): &ReminderRow| {
+            (actor_a, name_a).cmp(&(actor_b, name_b))
+        };
         let scan = PartitionScan {
             list: RowList::Reminders { after },
             limit,
@@ -1018,8 +1032,9 @@ impl Actors {
         after: Option<DueCursor>,
         limit: usize,
     ) -> Result<GatheredRows<ReminderRow>, Error> {
-        let by_due =
-            |a: &ReminderRow, b: &ReminderRow| (a.2.due, &a.0, &a.1).cmp(&(b.2.due, &b.0, &b.1));
+        let by_due = |(actor_a, name_a, a): &ReminderRow, (actor_b, name_b, b): &ReminderRow| {
+            (a.due, actor_a, name_a).cmp(&(b.due, actor_b, name_b))
+        };
         let scan = PartitionScan {
             list: RowList::Due { after },
             limit,

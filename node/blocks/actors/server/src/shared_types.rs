@@ -2,8 +2,8 @@
 //!
 //! Within a namespace, a type name denotes a single type. Two projects on a laptop that both have a
 //! `Cart` share its state, and each runs calls of the other. Apps may want that, so it is a warning
-//! and no listed problem. If names have owners, only an operator can share a type, and there is no
-//! warning.
+//! and not a listed problem. If the cluster reserves each type name for one app, only an operator
+//! can share a type, and there is no warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

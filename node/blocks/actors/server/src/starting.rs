@@ -1,4 +1,5 @@
-//! Assembles the actor runtime, in the two phases of a node's start.
+//! Assembles the actor runtime, in the two phases of a node's start: `new` and `serve_peers` run
+//! before the node accepts links from other nodes, and `start` after that.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -12,6 +12,7 @@ use crate::protocol::ActorTurn;
 #[derive(Default)]
 pub(crate) struct StopFlags {
     draining: AtomicBool,
+    /// The calls that running turns may need. `None` until the drain holds the others back.
     needed_calls: Mutex<Option<NeededCalls>>,
     has_held_call: AtomicBool,
     closed: AtomicBool,
@@ -28,7 +29,7 @@ impl StopFlags {
     }
 
     /// Whether this node's app still gets a call that has come in here, and that no other app could
-    /// take.
+    /// take. If not, this records that a call is held back.
     pub fn serves_as_last_host(&self, turn: &ActorTurn) -> bool {
         let is_served = self
             .needed_calls

@@ -1,7 +1,8 @@
-//! Keeps actors active when the shared store moves to another process, with all of its partitions
-//! at once.
+//! Keeps actors active when the *shared store*, the storage node that all nodes of a machine use,
+//! moves to another process, with all of its partitions at once.
 //!
-//! The next owners do not run yet, so their notices go into a file beside the store.
+//! Normally an owner sends a *notice* to the next one, so that activations continue. Here the next
+//! owners do not run yet, so the notices go into a file beside the store.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -30,7 +31,7 @@ const MAX_PING_DELAY: Duration = Duration::from_millis(100);
 /// `dir`. Turns that run after `by` are cut off.
 ///
 /// Then it waits for the next ping of the hosts, whose response tells them of the hand-over. A host
-/// that misses this response ends its actors when its lease ends.
+/// that misses this response ends its actors when its lease expires.
 pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, timeout: Duration) {
     let notices = Mutex::new(BTreeMap::new());
     let owners = actors.owners().all();
@@ -40,11 +41,12 @@ pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, timeout: Durati
         let retired = owners.iter().map(|owner| async {
             let ended = owner.hand_over(DrainCause::Shutdown { by }).await;
             owner.retire();
-            // No turn can continue: this node closes its links before the next one starts.
-            let idle_notice = ended.notice.filter(|notice| notice.turns.is_empty());
-            notices
-                .lock()
-                .extend(idle_notice.map(|notice| (owner.id(), notice)));
+
+            // No turn can continue, because this node closes its links before the next one starts.
+            // So a notice with turns is dropped, and its partition begins as after a failure.
+            if let Some(notice) = ended.notice.filter(|notice| notice.turns.is_empty()) {
+                notices.lock().insert(owner.id(), notice);
+            }
         });
         join_all(retired).await;
     };

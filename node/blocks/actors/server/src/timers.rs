@@ -52,14 +52,10 @@ impl TimerRunner {
                 tasks.spawn(TaskKind::Work, "timer", self.clone().tick(tick));
             }
 
-            let sleep = self
-                .host
-                .timers()
-                .next_due()
-                .filter(|_| !draining)
-                .map_or(POLL_INTERVAL, |due| {
-                    due.saturating_since(now).min(POLL_INTERVAL)
-                });
+            let sleep = match self.host.timers().next_due() {
+                Some(due) if !draining => due.saturating_since(now).min(POLL_INTERVAL),
+                Some(_) | None => POLL_INTERVAL,
+            };
             tokio::select! {
                 biased;
                 () = tasks.stopping() => return,
@@ -90,10 +86,12 @@ impl TimerRunner {
         let mut span = Span::root(&mut call.headers, || {
             format!("Timer/{}", tick.actor.actor_type)
         });
-        let watch = self
-            .host
-            .stats()
-            .actor_call("", &tick.actor, "timer", None, &mut call.headers);
+        // A timer has no calling app and no reentrancy id.
+        let (caller, chain) = ("", None);
+        let watch =
+            self.host
+                .stats()
+                .actor_call(caller, &tick.actor, "timer", chain, &mut call.headers);
 
         let instance = tick.instance;
         let occurrence = tick.occurrence;
@@ -103,7 +101,8 @@ impl TimerRunner {
             instance,
             occurrence,
         };
-        let call = ActorTurn::call(tick.actor.clone(), call, None);
+        let deadline = None;
+        let call = ActorTurn::call(tick.actor.clone(), call, deadline);
         let mut turn = Arc::new(ActorTurn {
             kind: RequestKind::Timer,
             tick: Some(tick_ref),
@@ -136,7 +135,8 @@ impl TimerRunner {
 
         match response {
             Ok(response) if response.status().is_success() => {}
-            // It was deleted, or the actor has created it again on another node.
+            // The actor has deleted or replaced the timer on another node, so this node's copy
+            // ends, too.
             Err(Error::Owner(OwnerError::Unwanted)) if exists() => {
                 timers.remove_local(&tick.actor, &tick.name)
             }

@@ -1,5 +1,5 @@
-//! Tells the cluster which actor types this node's app hosts, and makes a gateway with such an app
-//! a storage node.
+//! Tells the cluster which actor types this node's app hosts. If the app hosts any and the node is
+//! a *gateway*, which holds no replicas, this also makes it a storage node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,8 +54,8 @@ impl TypeRegistrar {
                     registered_digest = done.then_some(hosted.digest);
                     done
                 }
-                // The node's first record, with its old role, may be committed after the one from
-                // `become_storage`.
+                // Check the role again: the node's first record, with its old role, may be
+                // committed after the one from `become_storage`.
                 Some(_) => self.become_storage().await,
                 None => true,
             };
@@ -116,7 +116,10 @@ impl TypeRegistrar {
             .nodes
             .get(&node)
             .filter(|record| record.role == StoredRole::Gateway);
-        let (true, Some(record)) = (self.may_store, gateway) else {
+        if !self.may_store {
+            return true;
+        }
+        let Some(record) = gateway else {
             return true;
         };
 

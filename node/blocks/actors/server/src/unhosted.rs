@@ -1,5 +1,5 @@
 //! Lists work that waits because no app hosts its actor type. A caller gets an error then, but
-//! reminders, jobs and events have no caller.
+//! reminders, jobs and events have no caller, so they are reported to operators as a problem.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -51,13 +51,11 @@ impl UnhostedTypes {
     pub fn report(&mut self, now: Instant, actor_type: TypeKey, work: WaitingWork) {
         let key = (actor_type, work);
         if self.0.len() < MAX_ENTRIES || self.0.contains_key(&key) {
-            self.0
-                .entry(key)
-                .or_insert(ReportTimes {
-                    first: now,
-                    last: now,
-                })
-                .last = now;
+            let times = self.0.entry(key).or_insert(ReportTimes {
+                first: now,
+                last: now,
+            });
+            times.last = now;
         }
     }
 

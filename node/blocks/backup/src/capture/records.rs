@@ -1,9 +1,11 @@
 //! Turns the rows of replicas into the records of a backup, and decides which of them are secrets.
+//! A backup that is not encrypted leaves those out.
 //!
 //! Secrets are the data that grants access: the accounts of the registry and the key of its tokens,
-//! the environment file and the organization of the ingress, and OAuth tokens. All values that
-//! flows write into maps and caches count too, because flows keep tokens there. The values of apps,
-//! of kie and of bundles do not count, whatever they contain.
+//! the environment file and the organization of the ingress, and OAuth tokens. All values that the
+//! flows of API proxies write into maps and caches count too, because flows keep tokens there. The
+//! values of apps, of kie (the registry's configuration service) and of proxy bundles do not count,
+//! whatever they contain.
 
 use callboard_machine::meta::MetaState;
 use callboard_proto::calls::{CapturedCommand, CapturedWrite};
@@ -21,17 +23,13 @@ pub fn from_rows(
     rows: &[CapturedWrite],
     include_secrets: bool,
 ) -> Result<Vec<BackupRecord>, Error> {
-    let record = |change: RecordChange| {
+    let mut records = Vec::with_capacity(rows.len());
+    for change in decode_writes(log, rows, include_secrets)? {
         if let RecordChange::Put(record) = change {
-            Some(record)
-        } else {
-            None
+            records.push(record);
         }
-    };
-    Ok(decode_writes(log, rows, include_secrets)?
-        .into_iter()
-        .filter_map(record)
-        .collect())
+    }
+    Ok(records)
 }
 
 /// Decodes the changes of commands. A command that has changed only secrets may be left out.

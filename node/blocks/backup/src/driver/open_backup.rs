@@ -1,5 +1,6 @@
-//! One backup that is being written: which rows are still missing, and up to where it has the
-//! changes of each log.
+//! One backup that the driver is writing: which rows of its *base* (the scan of all rows) are still
+//! missing, and up to where it has the changes of each log. Once it has all rows, a *manifest*
+//! makes it restorable at each *cut*, a consistent set of log positions.
 //!
 //! A position moves only after the writer has taken what lies before it. So every call can be
 //! repeated after an error, and no change is left out.
@@ -17,8 +18,8 @@ use crate::history::{HistoryPosition, LogPositions};
 use crate::source::{BackupSource, BaseScan, ClusterCut, SourceError};
 use crate::{BackupCut, BackupOrigin, BackupStore, BackupSummary, BackupWriter};
 
-/// How many pages of rows are read at a time. With more, a backup would take the CPUs from
-/// the calls.
+/// How many pages of rows are read at a time. With more, a backup would take CPU time away from the
+/// calls of apps.
 const MAX_CONCURRENT_SCANS: usize = 2;
 /// How many pages of changes are read at a time.
 const MAX_CONCURRENT_RANGES: usize = 8;
@@ -118,6 +119,7 @@ impl OpenBackup {
         let unfinished_rows: u64 = self.pending_scans.iter().map(|(_, rows)| rows).sum();
         let average_rows = (self.rows - unfinished_rows) as f64 / finished.max(1.0);
 
+        // An unfinished log counts as at most 80% done, even if it has more rows than the average.
         let partial = self
             .pending_scans
             .iter()
@@ -175,7 +177,8 @@ impl OpenBackup {
 
         while self.positions.ends != cut.ends {
             match self.positions.add_split_log(cut) {
-                // The scan of the parent leaves the child's rows out since the split.
+                // Since the split, the scan of the parent leaves out the child's rows. So an
+                // unfinished base must scan the child, too.
                 Some(log) if self.committed.is_none() => self
                     .pending_scans
                     .push_back((first_page(cut, log, self.has_secrets), 0)),

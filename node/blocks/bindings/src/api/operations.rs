@@ -31,7 +31,8 @@ pub async fn invoke(
     }
 }
 
-/// Converts metadata to headers, omitting entries that gRPC cannot carry as text.
+/// Converts metadata to headers, omitting entries that gRPC cannot carry as text. It would read a
+/// name that ends with `-bin` as binary.
 fn metadata_headers(metadata: &BTreeMap<String, String>) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (key, text) in metadata {
@@ -39,10 +40,9 @@ fn metadata_headers(metadata: &BTreeMap<String, String>) -> HeaderMap {
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
             && text.bytes().all(|byte| (b' '..=b'~').contains(&byte));
-        if let (Ok(name), Ok(value)) = (
-            HeaderName::try_from(format!("metadata.{key}")),
-            HeaderValue::try_from(text),
-        ) && is_plain
+        if is_plain
+            && let Ok(name) = HeaderName::try_from(format!("metadata.{key}"))
+            && let Ok(value) = HeaderValue::try_from(text)
             && !name.as_str().ends_with("-bin")
         {
             headers.insert(name, value);

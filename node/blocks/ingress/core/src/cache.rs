@@ -1,5 +1,6 @@
-//! The rules of the cache that all nodes share: the ids of entries, their bytes, and the budgets of
-//! proxies.
+//! The rules of the cache that API proxies share across all nodes: the ids of entries (`id`), their
+//! bytes (`encoding`), the budgets of proxies (`ledger`), and the interface that the node
+//! implements (`store`).
 //!
 //! Proxies keep sessions in it, and the ids that they have seen, to detect replays. So an entry is
 //! never evicted: it is removed only by its time to live or by `InvalidateCache`.

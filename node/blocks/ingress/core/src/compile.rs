@@ -1,5 +1,8 @@
-//! The context in which all parts of a bundle are compiled: variable names, the environment, and
-//! the list of problems.
+//! The context in which all parts of an Apigee bundle are compiled: variable names, the
+//! environment, and the list of problems.
+//!
+//! Policies register each flow variable that they read or write. So a name becomes an id before any
+//! request runs, and the proxy knows which message bodies it needs.
 
 use std::sync::Arc;
 
@@ -94,11 +97,12 @@ impl BundleCompiler<'_> {
             let set = path
                 .strip_prefix("resources/properties/")
                 .and_then(|name| name.strip_suffix(".properties"));
+            let Some(set) = set else { continue };
+
             let text = String::from_utf8_lossy(text);
-            let keys = set
-                .into_iter()
-                .flat_map(|set| parse_properties(&text).map(move |(key, _)| (set, key)));
-            property_names.extend(keys.map(|(set, key)| format!("propertyset.{set}.{key}")));
+            for (key, _) in parse_properties(&text) {
+                property_names.push(format!("propertyset.{set}.{key}"));
+            }
         }
 
         for name in property_names {
@@ -136,8 +140,8 @@ impl BundleCompiler<'_> {
         }
     }
 
-    /// Reports an error if a condition reads the client's certificate, because it would protect
-    /// nothing.
+    /// Reports an error if a condition reads the client's certificate, because clients present none
+    /// here, so the condition would protect nothing.
     fn refuse_certificate(&mut self, name: &str, line: usize) {
         if name == "client.cn" || name.starts_with("tls.client.") {
             self.problems.error(format!(
@@ -146,9 +150,10 @@ impl BundleCompiler<'_> {
         }
     }
 
-    /// Warns of the vendor's variables that have no source. All steps must be compiled before.
+    /// Warns of Apigee's built-in variables that are read, but that nothing sets. All steps must be
+    /// compiled before.
     pub fn warn_of_unset(&mut self) {
-        // A policy with an error has not named what it sets.
+        // A policy with an error has not named what it sets, so the warnings could be false.
         if !self.problems.errors.is_empty() {
             return;
         }
@@ -200,6 +205,8 @@ impl BundleCompiler<'_> {
             if let Some(value) = property.and_then(|(set, key)| self.property(set, key)) {
                 self.names.set_constant(&name, &value);
             } else if let Some((set, key)) = property {
+                // The environment has the property, but no value: it names a secret that this node
+                // lacks.
                 let sets = &self.environment.property_sets;
                 self.names.has_missing_secret |=
                     sets.get(set).is_some_and(|set| set.contains_key(key));

@@ -1,5 +1,5 @@
-//! A cap on the calls that run at the same time on one node. A call over the cap fails at once, and
-//! does not wait.
+//! A cap on the ingress calls that run at the same time on one node. A call over the cap fails at
+//! once, and does not wait.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;

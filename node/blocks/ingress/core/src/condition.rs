@@ -2,7 +2,10 @@
 //! `(request.verb = "GET") and (proxy.pathsuffix ~/ "/a/*")`.
 //!
 //! The operators are those of Apigee's "Conditions reference". Unlike there, a condition is
-//! evaluated for every way in which a server may interpret the request (see `readings`).
+//! evaluated for every way in which a server may interpret the request (see `readings`). Each such
+//! way is a *reading*. Otherwise a client could skip a check of `/admin` by asking for `/ADMIN`.
+//!
+//! `lexer` and `parse` compile a condition, and `comparison` and `matcher` evaluate its operators.
 
 mod comparison;
 mod error;
@@ -144,8 +147,8 @@ impl FlowCondition {
             Self::Any(parts) => union(parts.iter().map(|part| part.readings(state))),
             Self::Not(part) => Ok(!part.readings(state)?),
             Self::Holds(operand) => {
-                Ok(RequestReadings::ALL
-                    .when(operand.read(state).is_some_and(|value| value.is_true())))
+                let is_true = operand.read(state).is_some_and(|value| value.is_true());
+                Ok(RequestReadings::ALL.when(is_true))
             }
             Self::Compare(comparison) => comparison.readings(state),
         }
@@ -187,8 +190,10 @@ pub(crate) fn first_applying<'a, T>(
     let mut found = Vec::new();
     let mut unmatched = RequestReadings::ALL;
     for choice in choices {
-        let matched = unmatched
-            & condition(choice).map_or(Ok(unmatched), |condition| condition.readings(state))?;
+        let matched = match condition(choice) {
+            Some(condition) => unmatched & condition.readings(state)?,
+            None => unmatched,
+        };
         if matched != RequestReadings::NONE {
             found.push((choice, matched));
         }
@@ -219,7 +224,10 @@ fn union(
         }
     }
 
-    undecided.map_or(Ok(combined), Err)
+    match undecided {
+        Some(error) => Err(error),
+        None => Ok(combined),
+    }
 }
 
 #[cfg(test)]

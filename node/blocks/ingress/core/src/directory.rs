@@ -1,8 +1,8 @@
-//! Finds the app, the developer and the products of a key, and decides whether a product allows a
-//! request.
+//! Finds the app, the developer and the API products of an API key, and decides whether a product
+//! allows a request.
 //!
-//! A flow queries the directory when it runs. So a new key needs no new compilation, and proxies
-//! keep their counters.
+//! A flow queries the directory when it runs. So a new key needs no new compilation of the proxies,
+//! which would reset their counters.
 //!
 //! Source: Apigee, "VerifyAPIKey policy" and "Configuring resource paths" in "Managing API
 //! products".
@@ -100,7 +100,7 @@ impl ClientDirectory {
         }
 
         for (index, credential) in app.credentials.iter().enumerate() {
-            // A key that is missing on this node never matches.
+            // A key that names a secret which this node does not have never matches.
             if let Some(key) = credential.consumer_key.text().filter(|key| !key.is_empty()) {
                 self.keys
                     .entry(key.to_owned())
@@ -127,6 +127,7 @@ impl ClientDirectory {
     /// The key, its app or its developer cannot be used.
     pub fn client(&self, key: &str, now: i64) -> Result<KnownClient<'_>, ClientRefusal> {
         let client = self.find(key).ok_or(ClientRefusal::UnknownKey)?;
+        // A negative time means that the key never expires.
         let has_expired = (0..=now).contains(&client.credential.expires_at);
         if has_expired || client.credential.status != ApprovalStatus::Approved {
             Err(ClientRefusal::UnknownKey)
@@ -141,10 +142,10 @@ impl ClientDirectory {
 
     /// Returns the client of a key, even if the key is not valid.
     pub fn find(&self, key: &str) -> Option<KnownClient<'_>> {
-        let (id, (app, credential)) = self.keys.get_key_value(key)?;
-        let app = self.apps.get(*app)?;
+        let (id, (app_index, credential_index)) = self.keys.get_key_value(key)?;
+        let app = self.apps.get(*app_index)?;
         let developer = self.developers.get(&app.developer)?;
-        let credential = app.credentials.get(*credential)?;
+        let credential = app.credentials.get(*credential_index)?;
         Some(KnownClient {
             id,
             app,
@@ -188,8 +189,8 @@ impl ClientDirectory {
     }
 }
 
-/// Returns `id`, or derives one from `name` if it is empty. So the environment file needs no ids,
-/// and all nodes derive the same one.
+/// Returns `id`, or derives one in the form of a UUID from `name` if it is empty. So the
+/// environment file needs no ids, and all nodes derive the same one.
 fn id_or_derived(id: &str, name: &str) -> String {
     if !id.is_empty() {
         return id.to_owned();
@@ -254,7 +255,7 @@ impl<'a> KnownClient<'a> {
     }
 
     /// Finds the first usable product that allows the environment, the proxy, the path and all
-    /// verbs of the request.
+    /// verbs of the request: its own, and any that it names as an override.
     ///
     /// # Errors
     ///
@@ -291,7 +292,10 @@ impl<'a> KnownClient<'a> {
                 Err(error) => ambiguous = Some(error),
             }
         }
-        ambiguous.map_or(Ok(None), Err)
+        match ambiguous {
+            Some(error) => Err(error),
+            None => Ok(None),
+        }
     }
 }
 
@@ -334,7 +338,9 @@ fn match_product<'a>(
             group: Some((index, group)),
             operation: None,
         };
-        candidates.extend(group.operations.is_empty().then_some(group_grant));
+        if group.operations.is_empty() {
+            candidates.push(group_grant);
+        }
         let allowing_verb = group
             .operations
             .iter()
@@ -363,8 +369,8 @@ impl ProductGrant<'_> {
 
 /// Whether the pattern `resource` covers `path`.
 ///
-/// `/` covers the base path and all below it. `/*` covers one name below it, and `/**` one or more.
-/// Real products also have `/a**`. It covers `/a` and all below it, but not `/ab`.
+/// `/` covers the base path and all below it. `/*` covers one segment below it, and `/**` one or
+/// more. Real products also have `/a**`. It covers `/a` and all below it, but not `/ab`.
 fn covers(resource: &str, path: &str) -> bool {
     let resource = resource.trim().trim_end_matches('/');
     let path = path.strip_suffix('/').unwrap_or(path);
@@ -373,7 +379,8 @@ fn covers(resource: &str, path: &str) -> bool {
     }
 
     let matches = |pattern: &str| {
-        let pattern = TextPattern::parse(pattern, true, false, |_| VariableId::MESSAGE);
+        let (is_path, ignores_case) = (true, false);
+        let pattern = TextPattern::parse(pattern, is_path, ignores_case, |_| VariableId::MESSAGE);
         pattern.is_ok_and(|pattern| pattern.captures(path).is_some())
     };
     match resource

@@ -1,5 +1,8 @@
-//! The environment file. It holds what differs between environments, so that bundles need no
-//! change.
+//! The environment file of the ingress, in YAML. It holds what differs between environments, such
+//! as servers, keys and certificates, so that the bundles of Apigee proxies need no change.
+//!
+//! A *named secret* is a value that the file does not contain, but names by a file or variable of
+//! the node (`secret.rs`). A *callout* is a call that a `ServiceCallout` policy makes.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -76,7 +79,7 @@ pub struct IngressEnvironment {
     pub allows_unverified_tls: bool,
     /// How conditions that mix `and` and `or` are read.
     pub condition_precedence: PrecedenceName,
-    /// How the node behaves where the vendor's manual is not clear.
+    /// How the node behaves where Apigee's manual is not clear.
     pub choices: FormatChoices,
     /// The default lifetime of cache entries, by cache, in seconds.
     pub caches: BTreeMap<String, u64>,
@@ -85,7 +88,7 @@ pub struct IngressEnvironment {
     pub cache_megabytes: BTreeMap<String, u32>,
 }
 
-/// Choices where the format is not exact. With the defaults, the vendor's examples run.
+/// Choices where Apigee's format is ambiguous. With the defaults, Apigee's examples run.
 #[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct FormatChoices {
@@ -282,7 +285,7 @@ impl KeyPair {
     /// The certificate and the key. `None`: one of them is a named secret that this node does not
     /// have.
     pub fn texts(&self) -> Option<(&str, &str)> {
-        self.certificate.text().zip(self.key.text())
+        Some((self.certificate.text()?, self.key.text()?))
     }
 }
 
@@ -355,11 +358,9 @@ impl IngressEnvironment {
         let options = serde_saphyr::options! { with_snippet: false };
         let environment: Self = serde_saphyr::from_str_with_options(text, options)
             .map_err(|error| InvalidEnvironment::Syntax(without_secrets(&error)))?;
-        environment
-            .api_products
-            .iter()
-            .try_for_each(ApiProduct::check)
-            .map_err(InvalidEnvironment::Product)?;
+        for product in &environment.api_products {
+            product.check().map_err(InvalidEnvironment::Product)?;
+        }
         Ok(environment)
     }
 
@@ -394,7 +395,8 @@ impl IngressEnvironment {
         })
     }
 
-    /// The texts of the named secrets that can get into the variables of a flow.
+    /// The texts of the named secrets that can get into the variables of a flow, and so must be
+    /// masked.
     pub(crate) fn flow_secrets(&self) -> impl Iterator<Item = &str> {
         let values = self
             .key_value_maps
@@ -419,10 +421,8 @@ impl IngressEnvironment {
             .attached_hooks
             .iter()
             .filter(move |entry| entry.environment == environment);
-        let from_file = self
-            .flow_hooks
-            .iter()
-            .filter(move |_| self.name.is_empty() || self.name == environment);
+        let file_applies = self.name.is_empty() || self.name == environment;
+        let from_file = self.flow_hooks.iter().filter(move |_| file_applies);
 
         from_file
             .map(|(point, hook)| (*point, hook))

@@ -3,7 +3,10 @@
 //!
 //! A document is measured before its tree is built. A query whose cost follows from that measure is
 //! charged that cost, and runs on the caller's thread. All others run in a child process
-//! (`isolated`).
+//! (`isolated` sends them there, and `evaluator` runs them).
+//!
+//! `json`, `xml`, `xslt`, `java_regex` and `pattern` each handle one query language. `limited`
+//! bounds the size of their results.
 
 mod error;
 mod evaluator;

@@ -1,5 +1,5 @@
-//! Faults: what ends a flow, and the response that the client gets if no fault rule makes another
-//! one.
+//! Faults, Apigee's term for the errors that end the flow of an API proxy, and the response that
+//! the client gets unless a fault rule builds a different one.
 
 use callboard_policy::path_readings::AmbiguousPath;
 use callboard_util::work::OverBudget;
@@ -9,7 +9,8 @@ use serde_json::json;
 
 use crate::message::HttpMessage;
 
-/// Why a flow has stopped. The client gets it as JSON, unless a fault rule builds another response.
+/// Why a flow has stopped. The client gets it as JSON, unless a fault rule builds a different
+/// response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FlowFault {
     /// `errorcode` in the response, such as `steps.servicecallout.ExecutionFailed`.
@@ -28,7 +29,7 @@ pub struct FlowFault {
     pub is_ambiguous: bool,
 }
 
-/// The body of an error of a route: `{"error":"Forbidden","message":"..."}`.
+/// The body of an error of a route that has no bundle: `{"error":"Forbidden","message":"..."}`.
 pub(crate) fn plain_error(status: StatusCode, text: &str) -> String {
     json!({ "error": status.canonical_reason(), "message": text }).to_string()
 }
@@ -68,7 +69,8 @@ impl FlowFault {
         }
     }
 
-    /// Creates a 400 fault for a request whose readings lead to different decisions.
+    /// Creates a 400 fault for a request that servers may read in different ways, if those lead to
+    /// different decisions.
     pub(crate) fn ambiguous(code: &str, text: impl Into<String>) -> Self {
         Self {
             is_ambiguous: true,

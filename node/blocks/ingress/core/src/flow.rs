@@ -1,4 +1,5 @@
-//! Flows: the steps of a proxy, from the client's request to the response.
+//! Flows: the steps of an Apigee proxy, from the client's request to the response. A step runs one
+//! policy.
 //!
 //! ```text
 //!   steps      a step and its condition; shared flows that a step calls

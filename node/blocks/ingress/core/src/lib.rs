@@ -1,4 +1,5 @@
-//! The request processing of the HTTP ingress. Pure: no network, no clock, no task.
+//! The request processing of the HTTP ingress, the cluster's API gateway. This crate uses no
+//! network, clock or task.
 //!
 //! Teams describe API proxies in the Apigee format: bundles of XML files with flows, policies and
 //! targets. A bundle is compiled once, when it is deployed. Then [`flow::run()`] takes each request
@@ -55,8 +56,8 @@
 //! - An OAuth code or refresh token is exchanged once, and a second use revokes its family; a
 //!   revoked token is refused everywhere within a second, or the node returns 503
 //!   (`policy/oauth/issue/grant.rs`, `spend`; `node/blocks/ingress/server/src/oauth_tokens.rs`).
-//! - A cache entry ends only by its time or by a flow; a look-up that fails is not a miss
-//!   (`cache/ledger.rs`, asked in `node/blocks/ingress/server/src/caches/writer.rs`;
+//! - A cache entry is never evicted: it expires, or a flow removes it; a look-up that fails is not
+//!   a miss (`cache/ledger.rs`, asked in `node/blocks/ingress/server/src/caches/writer.rs`;
 //!   `policy/caches.rs`).
 
 pub mod bundle;

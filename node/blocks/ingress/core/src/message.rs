@@ -1,4 +1,7 @@
-//! HTTP messages, as flows read and change them.
+//! HTTP messages, as the flows of API proxies read and change them.
+//!
+//! `authorization`, `host` and `pairs` (queries and forms) parse parts of a message. `unclear_path`
+//! handles paths that servers may read in different ways.
 
 pub(crate) mod authorization;
 pub mod host;
@@ -49,7 +52,7 @@ pub enum PathSuffix {
     None,
     /// The client's path after the base path. `target.copy.pathsuffix` can turn it off.
     OfClient(String),
-    /// A policy has set it.
+    /// A path that a policy has set.
     Own(String),
 }
 
@@ -145,9 +148,10 @@ impl HttpMessage {
             .content_type()
             .to_ascii_lowercase()
             .contains("charset=iso-8859-1");
-        Some(match is_latin1 {
-            true => bytes.iter().map(|byte| char::from(*byte)).collect(),
-            false => String::from_utf8_lossy(bytes).into_owned(),
+        Some(if is_latin1 {
+            bytes.iter().map(|byte| char::from(*byte)).collect()
+        } else {
+            String::from_utf8_lossy(bytes).into_owned()
         })
     }
 
@@ -190,9 +194,11 @@ impl HttpMessage {
 
     /// The pairs of the body, if it is a form.
     pub(crate) fn form(&self) -> Option<&str> {
-        self.bytes()
-            .filter(|_| is_form(&self.headers))
-            .and_then(|bytes| std::str::from_utf8(bytes).ok())
+        let bytes = self.bytes()?;
+        if !is_form(&self.headers) {
+            return None;
+        }
+        std::str::from_utf8(bytes).ok()
     }
 
     /// Changes the pairs of the body, which becomes a form.
@@ -204,16 +210,18 @@ impl HttpMessage {
             .insert(CONTENT_TYPE, HeaderValue::from_static(FORM));
     }
 
-    /// The verbs that a server may read in this request, besides its own.
+    /// The verbs that a server may read in this request, besides its own: a header or the query can
+    /// override the verb.
     pub(crate) fn other_verbs(&self) -> BTreeSet<String> {
         verb_readings::other_verbs(&self.verb, &self.headers, &self.query)
     }
 
     /// The verbs besides its own that its body names, if that is a form in memory.
     pub(crate) fn verbs_in_form(&self) -> BTreeSet<String> {
-        let form = self.bytes().filter(|_| is_form(&self.headers));
-        form.map(|form| verb_readings::verbs_in_form(&self.verb, form))
-            .unwrap_or_default()
+        match self.bytes() {
+            Some(form) if is_form(&self.headers) => verb_readings::verbs_in_form(&self.verb, form),
+            Some(_) | None => BTreeSet::new(),
+        }
     }
 
     /// The values of a header. A list with commas has several.
@@ -235,7 +243,7 @@ impl HttpMessage {
 }
 
 /// Returns `Content-Type` up to its first byte that is not UTF-8. Servers read the type in spite of
-/// such a byte in a parameter.
+/// such a byte in a parameter, so the checks of a proxy must see that type, too.
 fn content_type(headers: &HeaderMap) -> &str {
     headers
         .get(CONTENT_TYPE)
@@ -251,7 +259,8 @@ pub(crate) fn is_form(headers: &HeaderMap) -> bool {
 }
 
 /// The path in a normal form: without escaped letters, digits and `-._~`, without `.` and `..`, and
-/// with one slash between its parts. Routes and conditions check its other readings, too.
+/// with one slash between its parts. Routes and conditions also check the other ways in which a
+/// server may read it.
 pub fn normalized_path(path: &str) -> Cow<'_, str> {
     if path.starts_with('/') && !path.contains('%') && !path.contains("//") && !path.contains("/.")
     {

@@ -5,8 +5,11 @@
 //! The environment file can have the same things. Its products, developers, keys and servers cannot
 //! be changed here.
 //!
-//! Source: the reference of Apigee's management API. Where Edge and X differ in the shape of a
-//! list, it is Edge's.
+//! `call` has the request and the response, and `documents` converts their JSON and XML. Each other
+//! module handles one part of the API.
+//!
+//! Source: the reference of Apigee's management API. Where Apigee Edge and Apigee X differ in the
+//! shape of a list, it is Edge's.
 
 mod apps;
 mod call;
@@ -108,7 +111,10 @@ impl Organization {
         &mut self,
         call: &OrganizationCall<'_>,
     ) -> Result<OrganizationResponse, OrganizationError> {
-        self.revision += u64::from(call.verb != "GET");
+        if call.verb != "GET" {
+            self.revision += 1;
+        }
+
         match parse_path(call.path).ok_or_else(|| call.unknown_route())? {
             OrganizationPart::Products(rest) => products::handle(self, call, rest),
             OrganizationPart::Developers(rest) => apps::handle_developers(self, call, rest),
@@ -142,14 +148,12 @@ impl Organization {
     /// precedence.
     pub fn directory(&self, file: &IngressEnvironment) -> ClientDirectory {
         let mut directory = ClientDirectory::default();
-        file.api_products
-            .iter()
-            .chain(&self.api_products)
-            .for_each(|product| directory.add_product(product));
-        file.developers
-            .iter()
-            .chain(&self.developers)
-            .for_each(|developer| directory.add_developer(developer));
+        for product in file.api_products.iter().chain(&self.api_products) {
+            directory.add_product(product);
+        }
+        for developer in file.developers.iter().chain(&self.developers) {
+            directory.add_developer(developer);
+        }
 
         for app in &file.apps {
             // The file need not list the developers of its apps.
@@ -159,7 +163,9 @@ impl Organization {
             });
             directory.add_app(app);
         }
-        self.apps.iter().for_each(|app| directory.add_app(app));
+        for app in &self.apps {
+            directory.add_app(app);
+        }
         directory
     }
 }

@@ -1,5 +1,8 @@
-//! The interfaces through which flows use the node: calls, retry delays, quotas, caches and key
-//! value maps.
+//! The interfaces through which the flows of API proxies use the node: calls, retry delays, quotas,
+//! caches and key value maps.
+//!
+//! This crate does no I/O, so the node implements [`Outside`] for it. `message_log`, `scripts` and
+//! `tokens` are the parts for logging, JavaScript and OAuth.
 
 pub mod message_log;
 pub mod scripts;
@@ -37,8 +40,8 @@ pub enum CallDestination {
     Actor {
         /// The actor type.
         kind: String,
-        /// The id within that type. Empty until a call is sent: it is the first name in the path of
-        /// the message.
+        /// The id within that type. Empty until a call is sent: it is the first segment in the path
+        /// of the message.
         id: String,
     },
     /// An endpoint of another proxy, on this node.
@@ -147,8 +150,8 @@ pub struct OutboundCall {
     /// Whether the bundle or the environment names the destination. Otherwise a client may have
     /// chosen it, and private addresses are refused.
     pub is_trusted: bool,
-    /// Whether the route or the connection names this path as open, although it may be a callback
-    /// of the app.
+    /// Whether the route or the connection explicitly allows this path, even if it is a callback of
+    /// the app, which otherwise only the app's own node may call.
     pub opens_callback: bool,
     /// The request. Its path and query are those of the request line.
     pub message: HttpMessage,

@@ -1,4 +1,9 @@
-//! Policies: what the steps of a flow do.
+//! Apigee's policies: what the steps of a flow do.
+//!
+//! This module compiles and runs a policy by its type, and handles what all types share: `enabled`,
+//! `continueOnError`, and the variables of a failure (`failure`). Most other modules implement one
+//! type or family. `changes` has the edits of messages that several of them use, and
+//! `callout_options` what the environment file adds to a `ServiceCallout`.
 
 mod access_entity;
 mod assign_message;
@@ -201,7 +206,8 @@ impl CompiledPolicy {
         }
     }
 
-    /// Runs the policy. A callout is sent here, unless it belongs to a group.
+    /// Runs the policy. Callouts that are sent concurrently as a group do not come here: see
+    /// `flow/steps.rs`.
     pub async fn run(
         &self,
         state: &mut FlowState,

@@ -1,4 +1,8 @@
-//! Counts requests against quotas, in memory. For each key, one node counts.
+//! Counts requests against quotas, in memory, for the `Quota` and `SpikeArrest` policies.
+//!
+//! Each key, usually a client, has a time window. A calendar window has fixed boundaries, a
+//! flexible one begins with its first request, and a rolling one always covers the recent past. For
+//! a distributed quota, the caller sends all requests of a key to one node's book.
 
 use std::collections::HashMap;
 
@@ -8,7 +12,7 @@ use crate::outside::{QuotaKind, QuotaRequest, QuotaResponse, ScopedKey};
 const MAX_KEYS: usize = 100_000;
 /// The minimum time between scans for expired windows.
 const CLEANUP_INTERVAL_MS: u64 = 1_000;
-/// The number of steps in which a rolling window moves.
+/// The number of time buckets into which a rolling window is divided.
 const ROLLING_BUCKETS: i64 = 20;
 /// How far in the future a count may lie before the clock is assumed to have been set back.
 const CLOCK_ROLLBACK_THRESHOLD_MS: i64 = 1_000;
@@ -54,8 +58,8 @@ impl PolicyWindows {
 struct QuotaWindow {
     /// The end of the window, in milliseconds since 1970.
     ends_at: i64,
-    /// The start time and the count of each step, the oldest first. Windows that do not roll have
-    /// one.
+    /// The start time and the count of each time bucket, the oldest first. Windows that do not roll
+    /// have one.
     buckets: Vec<(i64, u64)>,
 }
 

@@ -1,4 +1,6 @@
-//! Translates a route's settings into a proxy bundle, so that routes need no checks of their own.
+//! Translates a route's settings into a proxy bundle, so that routes reuse the Apigee policies and
+//! need no checks of their own. A route is the short way to publish a target: an entry of the
+//! environment file instead of a bundle.
 //!
 //! Cheap checks come first. A preflight request ends at CORS, before credentials are required. A
 //! limit by address also counts requests with wrong credentials; any other limit counts only those
@@ -22,6 +24,9 @@ pub const KEY_PROPERTY: (&str, &str) = ("route", "key");
 pub const VERBS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 /// The default of `jwt.leeway`, in seconds.
 const DEFAULT_LEEWAY_SECS: u16 = 60;
+/// The empty condition, with which a step always runs.
+const ALWAYS: &str = "";
+const NO_HEADERS: &str = "";
 
 /// A bundle under construction. Each policy is named after its setting.
 struct RouteBundle<'a> {
@@ -65,18 +70,17 @@ pub fn build_route_bundle(base_path: &str, route: &RouteSettings) -> Result<Bund
     bundle.add_cors(&verbs)?;
     bundle.add_http_method_check(&verbs);
     if let Some((RateLimitScope::Client, quota)) = &limit {
-        bundle.add_step("Quota", "rateLimit", quota, "");
+        bundle.add_step("Quota", "rateLimit", quota, ALWAYS);
     }
     bundle.add_api_key_check()?;
     if let Some(jwt) = &route.jwt {
         bundle.add_jwt_check(jwt)?;
     }
     bundle.add_actor_method_check(&actor_methods)?;
-    if let Some((_, quota)) = limit
-        .as_ref()
-        .filter(|(scope, _)| *scope != RateLimitScope::Client)
+    if let Some((scope, quota)) = &limit
+        && *scope != RateLimitScope::Client
     {
-        bundle.add_step("Quota", "rateLimit", quota, "");
+        bundle.add_step("Quota", "rateLimit", quota, ALWAYS);
     }
     bundle.add_idempotency_key()?;
 
@@ -119,7 +123,7 @@ impl RouteBundle<'_> {
              <MatchRule action='ALLOW'>{sources}</MatchRule></IPRules>\
              <ValidateBasedOn>X_FORWARDED_FOR_LAST_IP</ValidateBasedOn>"
         );
-        self.add_step("AccessControl", "allowFrom", &rules, "");
+        self.add_step("AccessControl", "allowFrom", &rules, ALWAYS);
         Ok(())
     }
 
@@ -180,14 +184,10 @@ impl RouteBundle<'_> {
             ),
         ];
 
-        self.add_step(
-            "CORS",
-            "cors",
-            &settings
-                .map(|(name, text)| text_element(name, &text))
-                .concat(),
-            "",
-        );
+        let xml = settings
+            .map(|(name, text)| text_element(name, &text))
+            .concat();
+        self.add_step("CORS", "cors", &xml, ALWAYS);
         Ok(())
     }
 
@@ -223,7 +223,7 @@ impl RouteBundle<'_> {
                 let response = refusal(
                     StatusCode::NOT_FOUND,
                     "The path needs the id of an actor and a method",
-                    "",
+                    NO_HEADERS,
                 );
                 self.add_step(
                     "RaiseFault",
@@ -252,7 +252,7 @@ impl RouteBundle<'_> {
         let response = refusal(
             StatusCode::NOT_FOUND,
             "The route does not publish this method",
-            "",
+            NO_HEADERS,
         );
         self.add_step(
             "RaiseFault",
@@ -291,21 +291,19 @@ impl RouteBundle<'_> {
             "VerifyAPIKey",
             "apiKey",
             &format!("<APIKey ref='request.{variable}.{name}'/>"),
-            "",
+            ALWAYS,
         );
 
         // Remove the key, or the target could use it for other routes.
         let removal = format!("<Remove><{kind}s><{kind} name='{name}'/></{kind}s></Remove>");
-        self.add_step("AssignMessage", "withoutApiKey", &removal, "");
+        self.add_step("AssignMessage", "withoutApiKey", &removal, ALWAYS);
         Ok(())
     }
 
     /// Verifies the JWT and, with `actorId`, that its claim names the called actor.
     fn add_jwt_check(&mut self, jwt: &RouteJwt) -> Result<(), String> {
-        let value = format!(
-            "<Value ref='propertyset.{}.{}'/>",
-            KEY_PROPERTY.0, KEY_PROPERTY.1
-        );
+        let (property_set, property) = KEY_PROPERTY;
+        let value = format!("<Value ref='propertyset.{property_set}.{property}'/>");
         let (key, default_algorithms) = match (&jwt.jwks, &jwt.public_key, &jwt.secret) {
             (Some(url), None, None) if url.contains("://") => (
                 element("PublicKey", &format!("<JWKS uri='{}'/>", escape_xml(url))),
@@ -335,7 +333,7 @@ impl RouteBundle<'_> {
             "TimeAllowance",
             &format!("{}s", jwt.leeway.unwrap_or(DEFAULT_LEEWAY_SECS)),
         ));
-        self.add_step("VerifyJWT", "jwt", &settings, "");
+        self.add_step("VerifyJWT", "jwt", &settings, ALWAYS);
 
         let Some(claim) = &jwt.actor_id else {
             return Ok(());
@@ -349,7 +347,11 @@ impl RouteBundle<'_> {
         // 7, and two missing values as equal.
         let claim = format!("'jwt.jwt.decoded.claim.{claim}'");
         let differs = format!("not (ingress.actor.id =| {claim} and {claim} =| ingress.actor.id)");
-        let response = refusal(StatusCode::FORBIDDEN, "The token is not for this actor", "");
+        let response = refusal(
+            StatusCode::FORBIDDEN,
+            "The token is not for this actor",
+            NO_HEADERS,
+        );
         self.add_step("RaiseFault", "actorId", &response, &differs);
         Ok(())
     }
@@ -430,9 +432,10 @@ impl RouteBundle<'_> {
             RateLimitScope::Client => "ingress.client",
             RateLimitScope::Key => "client_id",
             RateLimitScope::User => "jwt.jwt.decoded.claim.sub",
-            RateLimitScope::Actor => self
-                .require_actor_route("rateLimit by actor")
-                .map(|()| "ingress.actor.id")?,
+            RateLimitScope::Actor => {
+                self.require_actor_route("rateLimit by actor")?;
+                "ingress.actor.id"
+            }
             RateLimitScope::Route => "",
         };
 
@@ -459,7 +462,7 @@ impl RouteBundle<'_> {
 
     /// Adds a policy as the next step. An empty `condition` always holds.
     fn add_step(&mut self, kind: &str, name: &str, settings: &str, condition: &str) {
-        // The first request of a client begins its window.
+        // With `flexi`, a client's quota window begins with its first request.
         let window = if kind == "Quota" { " type='flexi'" } else { "" };
         let policy = format!("<{kind} name='{name}'{window}>{settings}</{kind}>");
         self.files

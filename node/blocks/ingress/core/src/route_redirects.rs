@@ -1,4 +1,4 @@
-//! Keeps the redirects of a target within its route.
+//! Keeps the redirects of a target (a backend server) within the ingress route that publishes it.
 //!
 //! A target knows neither the host nor the base path that the client has used. So a `Location` with
 //! the target's own address, or with none, becomes a path of the route. It gets no host: the client
@@ -73,7 +73,8 @@ impl RouteRedirects {
         };
 
         // The target may have added the prefix itself. But its own paths may also begin like the
-        // prefix.
+        // prefix, so it counts as added only if the location repeats it more often than the request
+        // did.
         if self.path.is_empty() && count_leading(&path, prefix) > count_leading(suffix, prefix) {
             return Some(path);
         }
@@ -103,7 +104,10 @@ fn client_prefix(request: &HttpMessage, base_path: &str, suffix: &str) -> String
 
 /// Counts how often `segments` repeats at the start of `location`.
 fn count_leading(location: &str, segments: &str) -> usize {
-    let first = strip_segments(location, segments).filter(|_| !segments.is_empty());
+    if segments.is_empty() {
+        return 0;
+    }
+    let first = strip_segments(location, segments);
     std::iter::successors(first, |rest| strip_segments(rest, segments)).count()
 }
 

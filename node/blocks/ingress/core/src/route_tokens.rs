@@ -127,14 +127,16 @@ impl TokenSources {
         }
         let Some(page) = page else { return true };
 
-        // A proxy may have terminated TLS without saying so. But a page without TLS never counts
-        // for a request with TLS.
+        // A proxy may have terminated TLS without saying so, so an `https` page also counts for a
+        // plain request. But a page without TLS never counts for a request with TLS.
         let is_plain = text("x-forwarded-proto") != Some("https");
-        let host = page
-            .strip_prefix("https://")
-            .or_else(|| page.strip_prefix("http://").filter(|_| is_plain));
-        host.zip(text("x-forwarded-host"))
-            .is_some_and(|(host, request_host)| host.eq_ignore_ascii_case(request_host))
+        let page_host = match page.split_once("://") {
+            Some(("https", host)) => host,
+            Some(("http", host)) if is_plain => host,
+            Some(_) | None => return false,
+        };
+        text("x-forwarded-host")
+            .is_some_and(|request_host| page_host.eq_ignore_ascii_case(request_host))
     }
 }
 

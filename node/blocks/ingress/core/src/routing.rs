@@ -1,4 +1,8 @@
-//! Routes requests to endpoints, and compiles routes that have no bundle into proxies.
+//! Finds the proxy endpoint for a request by its host and base path, and compiles routes (the short
+//! form from the environment file, without a bundle) into proxies.
+//!
+//! A request is refused if a backend could read its path as that of a different endpoint, because
+//! it would bypass that endpoint's checks. `path_readings` lists these readings.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -257,7 +261,11 @@ impl ProxyTable {
             .endpoints
             .iter()
             .position(|candidate| candidate.identity.endpoint == endpoint_name);
-        let only = (name.is_empty() && proxy.endpoints.len() == 1).then_some(0);
+        let only = if name.is_empty() && proxy.endpoints.len() == 1 {
+            Some(0)
+        } else {
+            None
+        };
 
         Some(RoutedEndpoint {
             proxy: proxy.clone(),
@@ -285,7 +293,7 @@ pub fn plain_route(path: &str, target: &str) -> Result<CompiledProxy, InvalidRou
     )
 }
 
-/// Compiles a route into a proxy. Keys and API products name it by its `path`.
+/// Compiles a route into a proxy. API keys and API products name it by its `path`.
 ///
 /// # Errors
 ///
@@ -328,11 +336,12 @@ pub fn compile_route(
         environment.to_mut().attached_hooks.clear();
     }
     if let Some(key) = route.jwt.and_then(|jwt| jwt.secret.or(jwt.public_key)) {
-        let set = BTreeMap::from([(KEY_PROPERTY.1.to_owned(), key)]);
+        let (property_set, property) = KEY_PROPERTY;
+        let properties = BTreeMap::from([(property.to_owned(), key)]);
         environment
             .to_mut()
             .property_sets
-            .insert(KEY_PROPERTY.0.to_owned(), set);
+            .insert(property_set.to_owned(), properties);
     }
 
     let shared_flows = BTreeMap::new();
@@ -369,7 +378,11 @@ pub fn compile_route(
         }];
         endpoint.flows.faults.is_plain = true;
         endpoint.token_sources = token_sources.clone();
-        endpoint.redirects = RouteRedirects::for_target(&url).filter(|_| !route.keep_redirects);
+        endpoint.redirects = if route.keep_redirects {
+            None
+        } else {
+            RouteRedirects::for_target(&url)
+        };
         endpoint.needs_tls = route.https_only;
         endpoint.compresses = route.compress;
     }
@@ -387,9 +400,10 @@ fn target_url(route: &RouteSettings) -> Result<TargetUrl, String> {
         }
     };
 
+    let is_trusted = true;
     // The error omits the URL, which may contain a key.
-    TargetUrl::parse(&url, true, None)
-        .map_err(|error| format!("its target is not valid: {}", error.1))
+    TargetUrl::parse(&url, is_trusted, None)
+        .map_err(|error| format!("its target is not valid: {}", error.reason()))
 }
 
 /// Builds the target endpoint that a route calls.

@@ -77,7 +77,7 @@ impl Serialize for EnvironmentValue {
 /// as its key with a payload.
 impl<'de> Deserialize<'de> for EnvironmentValue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // Without this step, `~` and `null` would be texts.
+        // Without this step, `~` and `null` would be read as strings.
         deserializer.deserialize_option(EnvironmentValueVisitor)
     }
 }

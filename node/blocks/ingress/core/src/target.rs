@@ -1,4 +1,11 @@
-//! Servers that a flow calls: their URLs, their settings, and the choice among several.
+//! Targets: the servers that a flow calls.
+//!
+//! - `destination` and `connection` hold what a bundle says about a target; `url`, `url_template`
+//!   and `tls` are parts of that.
+//! - `exchange` prepares and sends a call, and `balancer` chooses one of several servers for it.
+//! - `authentication` adds a bearer token, and `retained` selects which headers and query
+//!   parameters are passed on.
+//! - `open_callbacks` lists the callbacks of an app that clients may call.
 
 mod authentication;
 pub(crate) mod balancer;

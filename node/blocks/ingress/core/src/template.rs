@@ -3,6 +3,9 @@
 //!
 //! A template is parsed when a proxy is deployed. Values that are inserted are not parsed again.
 //! The syntax and the functions are those of Apigee's reference, "Message templates".
+//!
+//! This file renders templates, within the request's budget of CPU work and memory. `parse` splits
+//! the text, `functions` and `expression` evaluate calls, and `java_time` formats times.
 
 mod expression;
 mod functions;
@@ -86,9 +89,11 @@ impl MessageTemplate {
         (template, problems)
     }
 
-    /// Parses a template that a variable holds, while a request runs.
+    /// Parses a template that a variable holds, while a request runs. The result is empty if
+    /// parsing would exceed the request's budget.
     pub(crate) fn parse_at_runtime(text: &str, state: &FlowState) -> Self {
-        // The parser may read the rest of the text for each brace before a name.
+        // The parser may read the rest of the text for each brace before a name, so the cost is the
+        // number of such braces times the length.
         let opens_placeholder =
             |pair: &&[u8]| pair[0] == b'{' && (pair[1].is_ascii_alphabetic() || pair[1] == b'_');
         let braces = text.as_bytes().windows(2).filter(opens_placeholder).count() as u64;
@@ -108,13 +113,13 @@ impl MessageTemplate {
         let lookup = |name: &str| names.find(name).map(TemplateVariable::Known);
         let mut resolve =
             |name: &str| lookup(name).unwrap_or_else(|| TemplateVariable::Named(name.to_owned()));
-        parse::parse(
+        let (template, _problems) = parse::parse(
             text,
             &TemplateSyntax::default(),
             ExpressionTime::WhenUsed,
             &mut resolve,
-        )
-        .0
+        );
+        template
     }
 
     /// Creates a template without variables.
@@ -151,11 +156,8 @@ impl MessageTemplate {
         ignores_unresolved: bool,
     ) -> Result<String, UnresolvedVariable> {
         self.render_with(state, ignores_unresolved, |before, value, path_escapes| {
-            let is_path = before
-                .split_once("://")
-                .map_or(before, |(_, rest)| rest)
-                .contains('/')
-                && !before.contains('?');
+            let after_scheme = before.split_once("://").map_or(before, |(_, rest)| rest);
+            let is_path = after_scheme.contains('/') && !before.contains('?');
             // A variable that stands for whole parameters, as in `?{request.querystring}`, has no
             // `=` before it.
             let parameter = before
@@ -284,15 +286,13 @@ impl FunctionArgument {
     /// Evaluates the arguments. Returns `None` if the budget is exhausted.
     fn values(arguments: &[Self], state: &FlowState) -> Option<Vec<Option<String>>> {
         let mut meter = ResultMeter::new(&state.budget);
-        let values = arguments.iter().map(|argument| argument.value(state));
-        values
-            .map(|value| {
-                meter
-                    .add(value.as_ref().map_or(0, String::len))
-                    .ok()
-                    .map(|()| value)
-            })
-            .collect()
+        let mut values = Vec::new();
+        for argument in arguments {
+            let value = argument.value(state);
+            meter.add(value.as_ref().map_or(0, String::len)).ok()?;
+            values.push(value);
+        }
+        Some(values)
     }
 
     fn value(&self, state: &FlowState) -> Option<String> {

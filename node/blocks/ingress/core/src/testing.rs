@@ -1,5 +1,8 @@
 //! An ingress without a network, for tests: proxies from a few lines of XML, and servers that are
 //! functions.
+//!
+//! `cache`, `tokens`, `scripts` and `work` stand in for the node's shared cache, OAuth token store,
+//! script threads and compute pool.
 
 pub mod cache;
 mod scripts;
@@ -161,7 +164,9 @@ impl TestIngress {
         headers: &[(&str, &str)],
         body: Option<&str>,
     ) -> HttpMessage {
-        self.run(proxy, verb, target, headers, body, false).response
+        let is_traced = false;
+        self.run(proxy, verb, target, headers, body, is_traced)
+            .response
     }
 
     /// The trace of `GET /path?query` with headers.
@@ -171,7 +176,9 @@ impl TestIngress {
         target: &str,
         headers: &[(&str, &str)],
     ) -> FlowTrace {
-        self.run(proxy, "GET", target, headers, None, true).trace
+        let is_traced = true;
+        self.run(proxy, "GET", target, headers, None, is_traced)
+            .trace
     }
 
     fn run(
@@ -220,9 +227,10 @@ impl TestIngress {
             is_traced,
         };
 
+        let first_endpoint = 0;
         let flow = run(
             proxy,
-            0,
+            first_endpoint,
             request,
             self.clock.clone(),
             self.pool.budget(),

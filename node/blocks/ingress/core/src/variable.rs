@@ -1,5 +1,10 @@
 //! Flow variables: their names, which are resolved when a proxy is deployed, and their values in
 //! one request.
+//!
+//! - `names` gives each name an id, and `sources` finds variables that are read but never set.
+//! - `state` holds the values of one request.
+//! - `context` computes the built-in variables, and `part` those that are parts of a message.
+//! - `accesses` records reads and writes for traces.
 
 mod accesses;
 pub mod context;

@@ -3,7 +3,8 @@
 //! The parser limits only the depth. It compares each attribute with all others of its element,
 //! searches all namespaces for each prefix, and may copy the name of a namespace into each element.
 //! So a few hundred compressed bytes could take minutes, or gigabytes. This pass is linear, and
-//! builds no tree.
+//! builds no tree. It refuses oversized documents, and estimates the parser's cost in *steps*, the
+//! unit of CPU work in a request's budget. A *node* here is an XML node.
 
 use callboard_util::work::{NODE_STEPS, OverBudget, WorkBudget, WorkMemory};
 
@@ -94,7 +95,9 @@ impl<'a> XmlShape<'a> {
                         &token[1..],
                         open_tags.last().map_or(0, |parent| parent.namespaces),
                     )?;
-                    open_tags.extend((!token.ends_with("/>")).then_some(tag));
+                    if !token.ends_with("/>") {
+                        open_tags.push(tag);
+                    }
                 }
                 _ if open_tags.is_empty() => is_well_formed = token.trim_ascii().is_empty(),
                 _ => shape.text_nodes += 1,

@@ -1,4 +1,5 @@
-//! Forwards the calls of the objects in `model/*.js` to the host.
+//! Forwards the calls of the *model* (the Apigee objects in `model/*.js`, such as `context`) to the
+//! *host*: the Rust side that has the flow's variables.
 //!
 //! They all use one function, `host(operation, ...arguments)`. Lists and records cross as JSON, so
 //! the host never runs code of a script.
@@ -80,8 +81,8 @@ pub(crate) fn host_function<'js>(
             return ctx.eval::<Value<'js>, _>(*text);
         }
 
+        let Rest(script_arguments) = script_arguments;
         let arguments = script_arguments
-            .0
             .iter()
             .map(from_script)
             .collect::<rquickjs::Result<Vec<_>>>()?;

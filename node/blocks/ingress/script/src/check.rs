@@ -1,4 +1,5 @@
-//! Checks a script when it is deployed.
+//! Checks a script when its proxy is deployed, so that syntax errors and unsupported features fail
+//! the deployment instead of requests.
 
 use crate::error::InvalidScript;
 use crate::program::ScriptFile;
@@ -44,7 +45,7 @@ impl ScriptFile {
 
 /// Disables `"use strict"` directives.
 ///
-/// The vendor's engine ignores them: `this` is the global object, and an assignment
+/// Apigee's engine ignores them: `this` is the global object, and an assignment
 /// declares a variable. With an escape, the literal has the same value, but is not a directive
 /// (ECMA-262, section 11.2.1).
 fn without_strict_mode(text: &str) -> String {

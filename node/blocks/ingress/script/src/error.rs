@@ -1,4 +1,5 @@
-//! The errors of checking a script, of running it, and of its calls to the host.
+//! The errors of checking a script, of running it, and of its calls to the host: the flow of the
+//! API proxy in which it runs.
 
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ pub enum InvalidScript {
     Engine(String),
 }
 
-/// Why a script has not reached its end. The texts are those of the vendor's faults.
+/// Why a script has not reached its end. The texts are those of Apigee's faults.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScriptFailure {
     /// The script threw a value. Holds its text and source location.
@@ -55,7 +56,8 @@ pub enum ScriptFailure {
     /// The node has found no process or no CPU for the script in time.
     #[error("too many scripts are running")]
     Busy,
-    /// The node has no body memory left for the realm, or for what the script writes.
+    /// The node's memory budget for bodies has nothing left for the script's engine, or for what
+    /// the script writes.
     #[error(
         "the scripts and bodies in progress need too much memory: --max-body-memory sets the limit"
     )]

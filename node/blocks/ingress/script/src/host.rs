@@ -1,4 +1,8 @@
-//! The interface through which a script accesses its flow.
+//! The interface through which a script accesses the flow of its API proxy: variables, messages and
+//! outbound calls.
+//!
+//! The ingress implements it. A script has no other way to reach anything outside its realm (its
+//! instance of the JavaScript engine).
 
 use std::time::Duration;
 

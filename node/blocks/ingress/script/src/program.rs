@@ -1,4 +1,4 @@
-//! The files of a policy.
+//! The script files and properties of a `Javascript` policy, as the engine receives them.
 
 /// A script whose syntax is valid.
 #[derive(Debug, Clone)]

@@ -1,4 +1,6 @@
-//! The engine of one request, and its limits.
+//! A *realm*: the QuickJS runtime that runs the scripts of one request, within limits on memory and
+//! stack. A *step* is one run of a `Javascript` policy, and the *model* is the Apigee objects that
+//! it sees, such as `context`.
 //!
 //! Invariant: a realm serves one request. Scripts may change anything in it, even the built-in
 //! objects, so it is never used again. Each step has global variables of its own. Steps share only
@@ -51,10 +53,11 @@ pub trait ScriptEngine {
 /// Runs the scripts of one request. It stays on the thread that has made it, which needs 2 MiB of
 /// stack.
 ///
-/// Its host can interrupt only simple loops. A node uses it through a
-/// [`RemoteRealm`](crate::RemoteRealm).
+/// Its host can interrupt only simple loops. So a node runs it in a process that it can kill,
+/// through a [`RemoteRealm`](crate::RemoteRealm).
 pub struct ScriptRealm {
-    // Values are dropped before their contexts, and these before the runtime.
+    // The order of the fields matters: values must be dropped before their contexts, and contexts
+    // before the runtime.
     /// What `model/context.js` has returned for the next step.
     next_model: Option<Persistent<Object<'static>>>,
     /// The object that all steps share.
@@ -186,6 +189,7 @@ fn run_step<'js>(
     for (name, value) in &program.properties {
         properties.set(name.as_str(), value.as_str())?;
     }
+    // The model emulates the legacy `RegExp.$1` only for scripts that mention it.
     if program
         .files
         .iter()
@@ -203,7 +207,8 @@ fn run_step<'js>(
     model
         .get::<_, Function<'js>>("runCallbacks")?
         .call::<_, Value<'js>>(())?;
-    // A job fails only at a limit. Other errors reject its promise.
+    // The result is ignored: a promise job fails only at a limit, and other errors reject its
+    // promise.
     let _ = ctx.drain_jobs();
     model
         .get::<_, Function<'js>>("writeJson")?
@@ -213,7 +218,7 @@ fn run_step<'js>(
 
 /// Compiles a script without running it.
 ///
-/// The library cannot only compile, so a `throw` is put before the first statement.
+/// The library cannot compile without running, so a `throw` is put before the first statement.
 pub(crate) fn check_syntax(name: &str, text: &str) -> Result<(), InvalidScript> {
     let engine_error = |error: rquickjs::Error| InvalidScript::Engine(error.to_string());
     let runtime = Runtime::new().map_err(engine_error)?;
@@ -227,9 +232,10 @@ pub(crate) fn check_syntax(name: &str, text: &str) -> Result<(), InvalidScript> 
         if thrown.is_number() {
             Ok(())
         } else {
+            let (reason, _is_engine_error) = describe(&thrown);
             Err(InvalidScript::Syntax {
                 name: name.to_owned(),
-                reason: describe(&thrown).0,
+                reason,
             })
         }
     })
@@ -250,13 +256,15 @@ fn out_of_memory() -> ScriptFailure {
 /// Takes the exception that has ended a script.
 fn take_failure(ctx: &Ctx<'_>) -> ScriptFailure {
     let thrown = ctx.catch();
-    match describe(&thrown) {
-        // The engine throws `null` if it has no memory for an error.
-        (text, _) if thrown.is_null() || (text.is_empty() && !thrown.is_string()) => {
-            out_of_memory()
-        }
-        (text, true) => ScriptFailure::Engine(text),
-        (text, false) => ScriptFailure::Thrown(text),
+    let (text, is_engine_error) = describe(&thrown);
+
+    // The engine throws `null` if it has no memory for an error.
+    if thrown.is_null() || (text.is_empty() && !thrown.is_string()) {
+        out_of_memory()
+    } else if is_engine_error {
+        ScriptFailure::Engine(text)
+    } else {
+        ScriptFailure::Thrown(text)
     }
 }
 
@@ -267,8 +275,9 @@ fn describe(thrown: &Value<'_>) -> (String, bool) {
         return (String::new(), false);
     };
     let text: String = text.chars().take(MAX_EXCEPTION_CHARS).collect();
-    let Some(error) = thrown.as_object().filter(|_| thrown.is_error()) else {
-        return (text, false);
+    let error = match thrown.as_object() {
+        Some(error) if thrown.is_error() => error,
+        Some(_) | None => return (text, false),
     };
 
     let property = |name: &str| error.get::<_, String>(name).unwrap_or_default();
@@ -291,7 +300,7 @@ fn source_location(stack: &str) -> Option<(String, u32)> {
             .map_or(frame, |(_, location)| location);
         let mut parts = location.trim_end_matches(')').split(':');
 
-        // The library gives this name to the files of the model.
+        // Skip the frames of the model, whose files get these names from the library.
         let file = parts
             .next()
             .filter(|file| *file != "eval_script" && *file != "<input>")?;

@@ -1,5 +1,5 @@
-//! A realm at the other end of a byte stream, so that it can live in a process that the node can
-//! kill.
+//! A realm (the JavaScript engine of one request) at the other end of a byte stream, so that it can
+//! live in a process that the node can kill.
 //!
 //! Nothing else ends every script. QuickJS calls its interrupt handler only after 10,000 jumps or
 //! calls, and each of them can compare megabytes or multiply huge numbers. Many of its native loops
@@ -7,7 +7,7 @@
 //! a sparse array, and all searches in strings.
 //!
 //! A request to the node costs two context switches. So the process caches responses until the
-//! script writes, and it does not wait for a write that has no invalid values.
+//! script writes, and it does not wait for a write that cannot be refused as invalid.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -163,7 +163,8 @@ impl<S: Read + Write> RemoteFlow<S> {
     ) -> Result<ScriptValue, String> {
         let disconnected = || "the node does not answer".to_owned();
 
-        // Only a header can refuse a value, and the script may catch that error.
+        // Only a header can refuse a value. The script may catch that error, so only a write to a
+        // header waits for its result.
         if let ("set", [ScriptValue::Text(name), value]) =
             (operation.as_str(), arguments.as_mut_slice())
             && !name.contains(".header.")

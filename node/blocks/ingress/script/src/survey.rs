@@ -98,7 +98,7 @@ impl ScriptSurvey {
 }
 
 /// Whether the literal between these tokens is assigned, returned, or given to a function that may
-/// call it.
+/// call it as a URL.
 fn may_be_called_url(
     before: &[(usize, ScriptToken<'_>)],
     after: &[(usize, ScriptToken<'_>)],
@@ -125,14 +125,14 @@ fn may_be_called_url(
     is_value && !is_examined
 }
 
-/// Returns the line and a description of the first use of E4X or Java, which only the vendor's
+/// Returns the line and a description of the first use of E4X or Java, which only Apigee's
 /// engine supports.
 pub(crate) fn find_unsupported_feature(
     tokens: &[(usize, ScriptToken<'_>)],
 ) -> Option<(usize, String)> {
     use ScriptToken::{Punct, Word};
     (0..tokens.len()).find_map(|index| {
-        let is_member = index > 0 && tokens[index - 1].1 == Punct('.');
+        let is_member = matches!(&tokens[..index], [.., (_, Punct('.'))]);
         let feature = match &tokens[index..] {
             [(_, Punct('.')), (_, Word("asXML")), ..] => "asXML is E4X".to_owned(),
             [(_, Punct('.')), (_, Punct('@')), ..] => "@ is E4X".to_owned(),
@@ -169,7 +169,8 @@ pub(crate) fn find_unsupported_feature(
             }
             _ => return None,
         };
-        Some((tokens[index].0, feature))
+        let (line, _) = &tokens[index];
+        Some((*line, feature))
     })
 }
 
@@ -187,7 +188,8 @@ pub(crate) fn tokenize(text: &str) -> Vec<(usize, ScriptToken<'_>)> {
         line += text[counted_until..index].matches('\n').count();
         counted_until = index;
 
-        let resumes_template = letter == '}' && braces.pop() == Some(true);
+        let closed_brace = if letter == '}' { braces.pop() } else { None };
+        let resumes_template = closed_brace == Some(true);
         let token = match letter {
             _ if letter.is_whitespace() => continue,
             _ if is_word(letter) => {
@@ -210,13 +212,17 @@ pub(crate) fn tokenize(text: &str) -> Vec<(usize, ScriptToken<'_>)> {
                 skip_pattern(&mut letters);
                 ScriptToken::Pattern
             }
-            '\'' | '"' => ScriptToken::Text(read_literal(&mut letters, letter).0),
+            '\'' | '"' => {
+                let (literal, _has_substitution) = read_literal(&mut letters, letter);
+                ScriptToken::Text(literal)
+            }
             _ if letter == '`' || resumes_template => {
                 let (part, has_substitution) = read_literal(&mut letters, '`');
                 tokens.push((line, ScriptToken::Text(part)));
                 if !has_substitution {
                     continue;
                 }
+                // A substitution is reported like a concatenation.
                 braces.push(true);
                 ScriptToken::Punct('+')
             }

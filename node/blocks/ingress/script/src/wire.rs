@@ -1,5 +1,5 @@
-//! The messages between a node and the process of a realm. Both run the same binary, so there are
-//! no versions.
+//! The messages between a node and the child process that has a realm (the JavaScript engine of one
+//! request). Both run the same binary, so there are no versions.
 //!
 //! A variant is one byte and its fields. A text or a list is its length in four bytes, and its
 //! items.
@@ -87,7 +87,8 @@ impl RealmWire for RealmOrder<'_> {
         match self {
             Self::Renew => [0].encode(out),
             Self::Run(program) => {
-                encode_variant(out, 1, &program.files).and_then(|()| program.properties.encode(out))
+                encode_variant(out, 1, &program.files)?;
+                program.properties.encode(out)
             }
             Self::Return(Ok(value)) => encode_variant(out, 2, value),
             Self::Return(Err(reason)) => encode_variant(out, 3, reason),
@@ -115,14 +116,21 @@ impl RealmWire for RealmReport {
             Self::Call {
                 operation,
                 arguments,
-            } => encode_variant(out, 1, operation).and_then(|()| arguments.encode(out)),
+            } => {
+                encode_variant(out, 1, operation)?;
+                arguments.encode(out)
+            }
             Self::Written { name, value } => {
-                encode_variant(out, 3, name).and_then(|()| value.encode(out))
+                encode_variant(out, 3, name)?;
+                value.encode(out)
             }
             Self::Ended {
                 result,
                 keeps_objects,
-            } => encode_variant(out, 2, result).and_then(|()| keeps_objects.encode(out)),
+            } => {
+                encode_variant(out, 2, result)?;
+                keeps_objects.encode(out)
+            }
         }
     }
 
@@ -152,7 +160,7 @@ impl RealmWire for Result<(), ScriptFailure> {
             Ok(()) => [0].encode(out),
             Err(ScriptFailure::Thrown(text)) => encode_variant(out, 1, text),
             Err(ScriptFailure::Engine(text)) => encode_variant(out, 2, text),
-            // Only the node ends a script for these reasons.
+            // Only the node ends a script for these reasons, so the process never sends them.
             Err(
                 ScriptFailure::Interrupted
                 | ScriptFailure::TimeLimit(_)
@@ -211,8 +219,9 @@ impl RealmWire for ScriptFile {
 
 impl RealmWire for (String, String) {
     fn encode(&self, out: &mut dyn Write) -> io::Result<()> {
-        self.0.encode(out)?;
-        self.1.encode(out)
+        let (name, value) = self;
+        name.encode(out)?;
+        value.encode(out)
     }
 
     fn decode(input: &mut dyn Read) -> io::Result<Self> {

@@ -1,4 +1,5 @@
-//! The HTTP ingress for operators: what this node serves, and what a request does there.
+//! The handlers of the cluster API for the HTTP ingress. With them, operators list the proxies that
+//! this node serves, trace a request, and replace the environment file.
 
 use std::time::Duration;
 
@@ -63,8 +64,9 @@ pub async fn proxies(
     })
 }
 
-/// Waits for the next request to a proxy, and returns its trace. A reader gets no values: any of
-/// them may come from a map, also through a cache, a script or an encoding.
+/// Waits for the next request to a proxy, and returns its trace. An operator with the role `Reader`
+/// gets no variable values: any of them may be a secret from a key value map, even indirectly
+/// through a cache, a script or an encoding.
 ///
 /// # Errors
 ///

@@ -1,5 +1,8 @@
 //! Limits the work that continues after clients have their responses: for each server, and in
 //! total.
+//!
+//! No client waits for such work (callouts whose response is ignored, and steps after the
+//! response), so without a limit it would pile up behind a slow server.
 
 use std::collections::HashMap;
 use std::sync::Arc;

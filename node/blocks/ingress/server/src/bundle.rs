@@ -1,4 +1,5 @@
-//! A bundle that has been read, from a directory or from the cluster.
+//! A bundle (the files of an API proxy or a shared flow) that has been read from a directory or
+//! from the cluster, but is not yet compiled. Its digest tells whether it must be compiled again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
@@ -60,7 +61,7 @@ impl BundleSource {
             files,
             shared_flows,
             environment,
-            environment_name: environment_name,
+            environment_name,
         }
     }
 
@@ -83,7 +84,9 @@ impl BundleSource {
         hasher.write(self.environment.as_bytes());
         hasher.write_u32(self.revision);
 
-        shared.keys().for_each(|name| hasher.write(name.as_bytes()));
+        for name in shared.keys() {
+            hasher.write(name.as_bytes());
+        }
         for (path, content) in std::iter::once(&self.files)
             .chain(shared.values())
             .flat_map(|files| &files.files)

@@ -1,10 +1,10 @@
-//! The cache of `PopulateCache` in the built-in store. All nodes of the cluster share it, and it
-//! survives crashes.
+//! The cache of Apigee's `PopulateCache` policy, kept in the built-in store. All nodes of the
+//! cluster share it, and it survives crashes.
 //!
 //! An environment has one bucket, because proxies may share entries. Each look-up reads from the
-//! owner of its partition. Changes go through the `writer` at that owner, which keeps the budgets.
-//! Responses stay in the `memory` of each node; while a node has some, it polls the owner for the
-//! latest `removals`.
+//! owner of its partition. Changes go through the `writer` at that owner, which enforces each
+//! proxy's size budget; `owner` receives and queues them. The entries of `ResponseCache` stay in
+//! the `memory` of each node; while a node has some, it polls the owner for the latest `removals`.
 
 mod owner;
 mod removals;
@@ -134,10 +134,12 @@ impl FlowCaches {
         timeout: Duration,
     ) -> Result<R::Response, CacheError> {
         let key = self.bucket(environment).actor_key();
-        let call = Box::pin(
-            self.actors
-                .call_services(|range| range.contains(&key), request, true),
-        );
+        let is_idempotent = true;
+        let call = Box::pin(self.actors.call_services(
+            |range| range.contains(&key),
+            request,
+            is_idempotent,
+        ));
         let responses = tokio::time::timeout(timeout, call)
             .await
             .map_err(unavailable)?

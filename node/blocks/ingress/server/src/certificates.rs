@@ -53,7 +53,8 @@ impl HostCertificates {
 }
 
 fn parse_certified_key(chain: &str, key: &str) -> Result<CertifiedKey, Box<dyn std::error::Error>> {
-    // The errors of the PEM reader may quote a line of the key.
+    // The errors of the PEM reader may quote a line of the key, so they are replaced by fixed
+    // texts.
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
     let chain = chain.map_err(|_| "it is no valid PEM text")?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes())

@@ -1,5 +1,9 @@
-//! Connections to servers outside the cluster. Each server has its own, so a slow server does not
-//! delay others.
+//! The connection pools for the calls of API proxies to servers outside the cluster. Each server
+//! has its own pool, so a slow server does not delay others.
+//!
+//! An untrusted host (one that a client may have chosen) is resolved and checked by `egress` first,
+//! and its pool is pinned to that address. No call may name the address of a cloud's metadata
+//! service.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -23,7 +27,7 @@ use super::environment::LoadedEnvironment;
 /// How long an idle connection is kept.
 ///
 /// Many servers close a connection that was idle for 5 seconds. A request that is just being sent
-/// would be lost.
+/// would be lost, so the node closes first.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const LIMITS: PoolLimits = PoolLimits {
     max_connections: 2_048,
@@ -142,7 +146,7 @@ impl OutboundClient {
             false => Some(resolve_permitted_address(&host, port, environment, timeout).await?),
         };
 
-        let tls = tls.clone().filter(|_| is_tls);
+        let tls = if is_tls { tls.clone() } else { None };
         let environment_address = Arc::as_ptr(environment) as usize;
         let key = ServerKey {
             is_tls,
@@ -168,11 +172,11 @@ impl OutboundClient {
         }
 
         let choice = key.tls.as_deref().cloned().unwrap_or_default();
-        let tls = key
-            .is_tls
-            .then(|| tls_target(&choice, &key.host, environment))
-            .transpose()
-            .map_err(CallError::Refused)?;
+        let tls = if key.is_tls {
+            Some(tls_target(&choice, &key.host, environment).map_err(CallError::Refused)?)
+        } else {
+            None
+        };
         let host = key
             .pinned
             .map_or_else(|| key.host.clone(), |address| address.to_string());
@@ -214,7 +218,8 @@ fn forbidden_address(host: &str) -> CallError {
 
 /// Parses the URL that the environment substitutes for a server into `(is_tls, host, port)`.
 pub fn parse_replacement(url: &str) -> Result<(bool, String, u16), CallError> {
-    match TargetUrl::parse(url, true, None).map(|url| url.destination) {
+    let is_trusted = true;
+    match TargetUrl::parse(url, is_trusted, None).map(|url| url.destination) {
         Ok(CallDestination::Http {
             is_tls, host, port, ..
         }) => Ok((is_tls, host, port)),
@@ -250,13 +255,9 @@ async fn resolve_permitted_address(
 
     // One forbidden address is enough to refuse the host: the next look-up may return only this
     // one.
-    match addresses
-        .first()
-        .copied()
-        .filter(|_| addresses.iter().all(is_permitted))
-    {
-        Some(address) => Ok(address),
-        None => Err(forbidden_address(host)),
+    match addresses.first() {
+        Some(address) if addresses.iter().all(is_permitted) => Ok(*address),
+        Some(_) | None => Err(forbidden_address(host)),
     }
 }
 
@@ -270,10 +271,11 @@ pub(crate) fn tls_target(
     host: &str,
     environment: &LoadedEnvironment,
 ) -> Result<TlsTarget, String> {
-    let trust_store = choice
-        .trust_store
-        .clone()
-        .filter(|_| !choice.ignores_errors);
+    let trust_store = if choice.ignores_errors {
+        None
+    } else {
+        choice.trust_store.clone()
+    };
     let keys = environment.tls(&TlsChoice {
         trust_store,
         ..choice.clone()

@@ -1,4 +1,9 @@
-//! What is deployed on this node: routes, bundles of a directory, and bundles of the cluster.
+//! Compiles what the ingress of this node serves: routes, bundles of a directory, and bundles of
+//! the cluster. It also checks a new bundle or environment file before it is deployed.
+//!
+//! A *bundle* is the files of an API proxy, or of a shared flow that proxies call. A *hook* runs a
+//! shared flow for all proxies. The *organization* is what the management API stores, such as apps
+//! and products.
 //!
 //! Everything that is served is replaced in one step. If a bundle cannot be compiled, its former
 //! revision stays.
@@ -52,7 +57,10 @@ impl ServedProxies {
         let local = self.deployed.iter().filter(|bundle| {
             bundle.kind == BundleKind::SharedFlow && bundle.environment.is_empty()
         });
-        local.filter_map(|flow| Some(flow.last_good.as_ref()?.0.clone()))
+        local.filter_map(|flow| {
+            let (source, _shared_flows) = flow.last_good.as_deref()?;
+            Some(source.clone())
+        })
     }
 
     /// Returns the deployed bundles without the proxies that were compiled with different hooks.
@@ -64,10 +72,9 @@ impl ServedProxies {
             let Some((source, _)) = bundle.last_good.as_deref() else {
                 continue;
             };
-            if current
-                .hooks_in(source.environment_name(current))
-                .ne(settings.hooks_in(source.environment_name(settings)))
-            {
+            let old_hooks = current.hooks_in(source.environment_name(current));
+            let new_hooks = settings.hooks_in(source.environment_name(settings));
+            if old_hooks.ne(new_hooks) {
                 bundle.proxy = None;
             }
         }
@@ -138,13 +145,10 @@ pub(crate) fn compile_all(
     }
 
     let mut table = build_table(proxies, &mut deployed, &earlier);
-    for (bundle, _) in desired
-        .bundles
-        .iter()
-        .zip(&deployed)
-        .filter(|(_, deployed)| deployed.proxy.is_none())
-    {
-        table.close_base_paths(&bundle.files);
+    for (bundle, deployed_bundle) in desired.bundles.iter().zip(&deployed) {
+        if deployed_bundle.proxy.is_none() {
+            table.close_base_paths(&bundle.files);
+        }
     }
 
     let organization = desired.organization.clone();
@@ -207,16 +211,14 @@ fn compile_bundle(
             let last_good = previous.and_then(|previous| previous.last_good.clone());
             // Keep serving the previous revision, but recompile it if the environment has changed,
             // so that it does not use a removed key.
-            let stale = last_good
-                .as_deref()
-                .filter(|_| desired.environment != before.environment);
-            let renewed = stale
-                .and_then(|(bundle, shared)| compile_proxy(bundle.source(shared, settings)).ok());
-            (
-                renewed.or_else(|| previous?.proxy.clone()),
-                last_good,
-                Some(error),
-            )
+            let recompiled = match last_good.as_deref() {
+                Some((bundle, shared)) if desired.environment != before.environment => {
+                    compile_proxy(bundle.source(shared, settings)).ok()
+                }
+                Some(_) | None => None,
+            };
+            let proxy = recompiled.or_else(|| previous?.proxy.clone());
+            (proxy, last_good, Some(error))
         }
     };
 
@@ -359,7 +361,7 @@ fn find_conflict(
     others.find_map(|other| ProxyTable::new([other, proxy.clone()]).err())
 }
 
-/// Checks whether the bundles can run with another environment.
+/// Checks whether the bundles can run with a different environment.
 ///
 /// # Errors
 ///
@@ -374,8 +376,10 @@ pub(crate) fn check_environment(
      -> Result<(), DeploymentError> {
         let proxy =
             compile_proxy(bundle.source(&shared_flows_for(bundle, bundles, settings), settings))?;
-        let conflict = find_conflict(&proxy, compile_routes(&[], settings).into_iter());
-        conflict.map_or(Ok(()), |conflict| Err(DeploymentError::Conflict(conflict)))
+        match find_conflict(&proxy, compile_routes(&[], settings).into_iter()) {
+            Some(conflict) => Err(DeploymentError::Conflict(conflict)),
+            None => Ok(()),
+        }
     };
 
     let problems = bundles
@@ -383,6 +387,7 @@ pub(crate) fn check_environment(
         .filter(|bundle| bundle.kind == BundleKind::Proxy)
         .filter_map(|bundle| {
             let error = check(bundle, &after.settings).err()?;
+            // A bundle that was already broken does not count against the new environment.
             check(bundle, &before.settings).ok()?;
             Some(format!("{} cannot run with it: {error}", bundle.name))
         });
@@ -401,8 +406,8 @@ pub(crate) fn check_environment(
     }
 }
 
-/// Builds a proxy that only calls this shared flow. It keeps the kind of the flow, because it
-/// stands for any caller.
+/// Builds a proxy that only calls this shared flow, because a shared flow cannot be compiled alone.
+/// Its kind stays `SharedFlow`, which tells the compiler that it stands for any caller.
 pub fn stub_caller(shared_flow: &BundleSource) -> BundleSource {
     let mut files = BundleFiles::new(BundleKind::SharedFlow);
     let name = &shared_flow.name;
@@ -474,7 +479,7 @@ fn compile_with_warnings(
 /// Builds the routing table, and resolves conflicts between base paths.
 ///
 /// Of two conflicting proxies the second is dropped, unless `find_newcomer` picks the first. The
-/// dropped one falls back to its revision in `before`, if that has another path.
+/// dropped one falls back to its revision in `before`, if that has a different path.
 fn build_table(
     mut proxies: Vec<Arc<CompiledProxy>>,
     deployed: &mut [DeployedBundle],
@@ -484,7 +489,8 @@ fn build_table(
         match ProxyTable::new(proxies.iter().cloned()) {
             Ok(table) => return table,
             Err(conflict) => {
-                // Names do not identify the proxy: one may be deployed in several environments.
+                // The conflict has only names, and a name may be deployed in several environments.
+                // So the second proxy is found as the first one that no longer fits into a table.
                 let fits = |count| ProxyTable::new(proxies[..count].iter().cloned()).is_ok();
                 let second = (1..proxies.len()).take_while(|count| fits(*count)).count();
                 let refused = proxies

@@ -1,4 +1,4 @@
-//! Which addresses a flow may call.
+//! Which addresses the flow of an API proxy may call. This prevents server-side request forgery.
 //!
 //! A host that a bundle or the environment names is trusted. A client may have chosen a host that
 //! comes from a variable: this must not be in a private network, unless the environment allows it.
@@ -83,11 +83,10 @@ pub fn is_allowed_in_cluster(rules: &[String], destination: &CallDestination) ->
         CallDestination::Http { .. } | CallDestination::Proxy(_) => return true,
     };
 
-    let cluster_rules = rules
+    let mut cluster_rules = rules
         .iter()
         .filter_map(|rule| rule.strip_prefix(IN_CLUSTER)?.split_once('/'));
     cluster_rules
-        .into_iter()
         .any(|(rule_kind, rule_name)| rule_kind == kind && (rule_name == "*" || rule_name == name))
 }
 

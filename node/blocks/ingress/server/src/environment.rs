@@ -1,4 +1,8 @@
-//! The environment file of this node, with the keys and certificates that it names.
+//! Loads the ingress's environment file, with the keys and certificates that it names.
+//!
+//! The file holds what API proxies need besides their bundles, such as target servers, routes and
+//! TLS stores. A *named secret* is a value given as `{file: PATH}` or `{env: NAME}`, which
+//! `secrets` reads later. The *organization* is what the management API adds.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -66,7 +70,8 @@ impl LoadedEnvironment {
                 .map_err(|reason| format!("the trust store {name}: {reason}"))?;
         }
 
-        // If a route with checks were left out, one with a shorter path could get its requests.
+        // If a route with checks were left out, one with a shorter path could get its requests. So
+        // an error in such a route invalidates the whole file.
         for (path, route) in settings
             .routes
             .iter()
@@ -77,10 +82,9 @@ impl LoadedEnvironment {
         }
 
         // Hosts in URLs are compared in lower case.
-        settings
-            .target_servers
-            .iter_mut()
-            .for_each(|server| server.host.make_ascii_lowercase());
+        for server in &mut settings.target_servers {
+            server.host.make_ascii_lowercase();
+        }
         let hosts = std::mem::take(&mut settings.hosts).into_iter();
         settings.hosts = hosts
             .map(|(host, url)| (host.to_ascii_lowercase(), url))

@@ -1,4 +1,8 @@
-//! Runs the flow of a request, and after its response the steps that may follow it.
+//! Runs the flow (the steps of an API proxy) for a request, within a work budget of the compute
+//! pool, and turns its result into an HTTP response.
+//!
+//! A proxy may also have a post-client flow, which runs in the background once the response has
+//! been sent.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -35,10 +39,8 @@ impl RequestOutside {
             .is_traced
             .then(|| format!("{} {}", request.message.verb, request.message.path));
         let is_head = request.message.verb == "HEAD";
-        let wants_gzip = routed
-            .entry()
-            .compresses
-            .then(|| accepts_gzip(&request.message.headers) && !is_head);
+        let may_compress = routed.entry().compresses;
+        let wants_gzip = may_compress && accepts_gzip(&request.message.headers) && !is_head;
 
         let started = clock::monotonic();
         let flow = self
@@ -71,13 +73,13 @@ impl RequestOutside {
 
         if !finished.has_post_client_flow() {
             self.ingress.traces.publish(trace);
-            // Only routes compress or have a cap, and they have no steps after the response.
+            // Only routes compress or have a concurrency cap, and they have no post-client flow, so
+            // only this branch handles both.
             let permit = finished.permit();
             let mut response = self.build_response(finished.response, is_head);
-            if let Some(is_accepted) = wants_gzip
-                && gzip::mark_if_compressible(&mut response)
-                && is_accepted
-            {
+            // The response is marked even if this client does not accept gzip.
+            let is_compressible = may_compress && gzip::mark_if_compressible(&mut response);
+            if is_compressible && wants_gzip {
                 response = gzip::compress(
                     response,
                     self.ingress.context.tasks.clone(),
@@ -106,7 +108,8 @@ impl RequestOutside {
     ) {
         let tasks = self.ingress.context.tasks.clone();
         tasks.spawn(TaskKind::Work, "post-client-flow", async move {
-            // The sender is dropped with the body.
+            // Nothing is ever sent: the wait ends when the sender is dropped with the response
+            // body.
             let _ = sent_rx.await;
 
             let ingress = &self.ingress;

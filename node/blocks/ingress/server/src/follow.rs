@@ -1,4 +1,9 @@
-//! Watches directories, files and the cluster's deployments, and serves their changes.
+//! Keeps the API proxies that this node serves in line with their sources, so that a change needs
+//! no restart.
+//!
+//! The sources are a local directory, the environment file, and the rows of the registry, which
+//! hold the cluster's bundles, its environment file and its *organization* (the apps, target
+//! servers and maps of the management API). Without its environment, the ingress serves nothing.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -118,7 +123,8 @@ impl LiveDeployments {
             &DesiredDeployments::default(),
         );
         if let Some(path) = &self.config.environment {
-            // Without it, proxies would run without their keys and limits.
+            // An invalid environment file fails the start, because proxies would run without their
+            // keys and limits.
             sources::read_environment(Some(path))?;
         }
         for problem in &local.problems {
@@ -138,7 +144,8 @@ impl LiveDeployments {
     /// Reloads the deployments periodically and when the registry changes, until the node stops.
     async fn follow(self: &Arc<Self>, mut last: DesiredDeployments) {
         let mut rows = self.store.registry.watch();
-        // After a restart the rows may be old.
+        // After a restart the local rows may be stale, so requests wait until the registry has
+        // caught up.
         let mut catching_up = pin!(tokio::time::timeout(STARTUP_TIMEOUT, async {
             while !self.store.registry.catch_up().await {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -265,12 +272,13 @@ impl LiveDeployments {
     async fn load_desired(&self, last: &DesiredDeployments) -> (DesiredDeployments, bool) {
         let deployments = self.store.deployments().await;
 
-        // A node with a file of its own does not fetch the secrets of the cluster's.
+        // A node with an environment file of its own does not fetch the cluster's, which may hold
+        // secrets.
         let uses_cluster = self.config.environment.is_none();
-        let stored = deployments
-            .as_ref()
-            .and_then(|cluster| cluster.environment.as_ref())
-            .filter(|_| uses_cluster);
+        let stored = match &deployments {
+            Some(cluster) if uses_cluster => cluster.environment.as_ref(),
+            Some(_) | None => None,
+        };
         let read = match stored {
             Some(stored) => {
                 self.store
@@ -325,8 +333,8 @@ impl LiveDeployments {
             tracing::warn!(
                 "the latest apps, target servers and maps of the cluster are not here yet"
             );
-            // The first change creates the document, so a node that has served without it may
-            // continue.
+            // A node that has never read the organization must not begin to serve. One that already
+            // serves may continue, because the document is only created by its first change.
             desired.is_environment_missing |=
                 last.organization.summary.digest.is_empty() && !self.has_served();
         }
@@ -371,8 +379,9 @@ impl LiveDeployments {
     ) -> Option<Arc<LoadedEnvironment>> {
         let served = self.served();
         let local = (!served.is_environment_missing).then(|| served.environment.clone());
-        let Some(stored) = cluster.filter(|_| !self.is_serving()) else {
-            return local;
+        let stored = match cluster {
+            Some(stored) if !self.is_serving() => stored,
+            Some(_) | None => return local,
         };
 
         let file = self.store.read_environment(stored, None).await?;

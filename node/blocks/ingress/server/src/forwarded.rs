@@ -49,7 +49,8 @@ impl IngressPeer {
         headers: &HeaderMap,
         config: &IngressConfig,
     ) -> Self {
-        // A node sends the headers that its own caller has chosen, whatever its address is.
+        // A request that a node has marked as its own outbound call is never trusted, whatever its
+        // address is, because the node's caller has chosen its headers.
         let is_trusted = config
             .trusted_proxies
             .iter()
@@ -75,24 +76,10 @@ impl IngressPeer {
     /// The address of the client: the last one that a trusted proxy names, or else that of the
     /// peer.
     pub fn client(&self, headers: &HeaderMap) -> IpAddr {
-        let forwarded_client = || {
-            headers
-                .get_all(FORWARDED_FOR)
-                .iter()
-                .next_back()?
-                .to_str()
-                .ok()?
-                .rsplit(',')
-                .next()?
-                .trim()
-                .parse()
-                .ok()
-        };
-
-        self.is_trusted
-            .then(forwarded_client)
-            .flatten()
-            .unwrap_or(self.address)
+        if !self.is_trusted {
+            return self.address;
+        }
+        last_forwarded_address(headers).unwrap_or(self.address)
     }
 
     /// Removes forged headers, and sets `Host` and the `X-Forwarded-*` headers. `prefix` is the
@@ -126,7 +113,7 @@ impl IngressPeer {
             headers.insert(HOST, host.clone());
             headers.entry(FORWARDED_HOST).or_insert(host);
         } else {
-            // A second `Host` may follow an empty one.
+            // A second, unchecked `Host` may follow an empty one, so all are removed.
             headers.remove(HOST);
         }
 
@@ -141,6 +128,13 @@ impl IngressPeer {
             headers.insert(FORWARDED_PREFIX, prefix);
         }
     }
+}
+
+/// Returns the last address in `X-Forwarded-For`, which the nearest proxy has added.
+fn last_forwarded_address(headers: &HeaderMap) -> Option<IpAddr> {
+    let last_line = headers.get_all(FORWARDED_FOR).iter().next_back()?;
+    let last_entry = last_line.to_str().ok()?.rsplit(',').next()?;
+    last_entry.trim().parse().ok()
 }
 
 /// Returns whether `name` has one of the prefixes. `_` counts as `-`, as it does for CGI and WSGI

@@ -1,5 +1,5 @@
-//! Compresses the responses of routes with `compress`. Each chunk is sent as it arrives, so no body
-//! is held in memory. Large chunks are compressed in the compute pool.
+//! Compresses the responses of ingress routes that have the setting `compress`. Each chunk is sent
+//! as it arrives, so no body is held in memory. Large chunks are compressed in the compute pool.
 
 use std::io::Write;
 use std::pin::Pin;
@@ -35,7 +35,8 @@ pub fn mark_if_compressible(response: &mut Response<Body>) -> bool {
     };
 
     let content_type = text(CONTENT_TYPE);
-    // A stream of events would keep the memory of its encoder for hours.
+    // A stream of events is not compressed, because it would keep the memory of its encoder for
+    // hours.
     let is_text = ["text/", "json", "xml", "javascript"]
         .iter()
         .any(|part| content_type.contains(*part))
@@ -64,7 +65,7 @@ pub fn compress(mut response: Response<Body>, tasks: Tasks, user: String) -> Res
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.remove(ACCEPT_RANGES);
 
-    // A strong tag stands for exact bytes (RFC 9110, section 8.8.3).
+    // A strong tag stands for exact bytes (RFC 9110, section 8.8.3), so it becomes a weak one.
     let strong = headers
         .get(ETAG)
         .filter(|tag| !tag.as_bytes().starts_with(b"W/"));
@@ -118,14 +119,16 @@ impl GzipChunkEncoder {
         let encoder = if is_small {
             Ok(compress_chunk())
         } else {
+            let budget_steps = 0;
             self.tasks
                 .compute()
-                .run(&self.user, 0, move |_| compress_chunk())
+                .run(&self.user, budget_steps, move |_| compress_chunk())
                 .await
         };
-        let encoder = encoder.map_err(|busy| body::Error::Aborted(busy.to_string()))?;
+        let mut encoder = encoder.map_err(|busy| body::Error::Aborted(busy.to_string()))?;
 
-        let output = std::mem::take(self.encoder.insert(encoder).get_mut());
+        let output = std::mem::take(encoder.get_mut());
+        self.encoder = Some(encoder);
         Ok(Some((Bytes::from(output), self)))
     }
 }

@@ -1,4 +1,4 @@
-//! Reports a problem for everything that this node's ingress fails to serve.
+//! Reports a problem to operators for everything that this node's ingress fails to serve.
 //!
 //! The texts give no reasons, because an error of a parser may quote a secret. The log has the
 //! reasons.
@@ -101,9 +101,11 @@ fn find_degradations(
     problems
 }
 
-/// Returns a problem if the directory's proxies run without a hook that another environment has.
+/// Returns a problem if the directory's proxies run without a flow hook (a shared flow that runs
+/// for all proxies) that a different environment has.
 ///
-/// They run in the environment that the file names, so a wrong name removes their hooks.
+/// They run in the environment that the environment file names, so a wrong name removes their
+/// hooks.
 fn directory_without_hook(desired: &DesiredDeployments) -> Option<Problem> {
     let settings = &desired.environment.settings;
     let proxy = desired

@@ -1,4 +1,5 @@
-//! The ingress of a node: what all its requests share.
+//! Assembles and starts the HTTP ingress of a node: the deployed API proxies, and the connections,
+//! caches and limits that all their requests share.
 
 use std::sync::Arc;
 
@@ -131,7 +132,7 @@ impl Ingress {
     }
 
     /// Encodes the number of ingresses that a request has passed, with a checksum that only a node
-    /// of this cluster can compute.
+    /// of this cluster can compute. The count ends requests that loop.
     pub(crate) fn write_hops(&self, hops: u32) -> HeaderValue {
         let text = format!(
             "{hops}-{:016x}",
@@ -142,11 +143,13 @@ impl Ingress {
 
     /// Decodes the hop count. Returns 0 if the value is malformed or its checksum is wrong.
     pub(crate) fn read_hops(&self, value: &HeaderValue) -> u32 {
-        let hops = value
-            .to_str()
-            .ok()
-            .and_then(|text| text.split_once('-')?.0.parse().ok());
-        hops.filter(|hops| self.write_hops(*hops) == *value)
-            .unwrap_or(0)
+        let claimed = value.to_str().ok().and_then(|text| {
+            let (hops, _checksum) = text.split_once('-')?;
+            hops.parse::<u32>().ok()
+        });
+        match claimed {
+            Some(hops) if self.write_hops(hops) == *value => hops,
+            Some(_) | None => 0,
+        }
     }
 }

@@ -27,10 +27,12 @@
 //!   environment  the environment file
 //!   secrets      the files and variables of this node that it names
 //!   sources      where bundles come from: a directory; `store`: the cluster
-//!   deployments  compiles them, and checks them before a deployment
-//!   follow       watches them, and replaces what is served
-//!   management   bundles, products, developers, apps, target servers and maps, in the shape of the vendor's API
+//!   bundle       a bundle that has been read from such a source
+//!   deployments  compiles bundles, and checks them before a deployment
+//!   follow       watches the sources, and replaces what is served
+//!   management   Apigee's API for bundles, products, developers, apps, target servers and maps
 //!   admin        the handlers of the cluster API
+//!   health       what is wrong with the ingress; `problems` and `error`: the kinds and types
 //! ```
 //!
 //! Bundles are rows of the registry group. Their files and the environment file are large rows of

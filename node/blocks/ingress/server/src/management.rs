@@ -1,8 +1,12 @@
-//! Imports, deploys and lists bundles, in the shape of the vendor's management API, so that its
-//! tools work.
+//! Imports, deploys and lists the bundles of API proxies, in the shape of Apigee's management API,
+//! so that its tools work.
 //!
 //! An import accepts an incomplete bundle, because tools send its parts one by one. A deployment
 //! needs a bundle without errors. Otherwise its response lists all errors.
+//!
+//! This file routes requests, and `call` has their types. `revisions` imports and exports, `deploy`
+//! deploys, and `organization` manages products, apps, target servers and maps. Everything is
+//! stored in the replicated rows of the registry.
 
 mod call;
 mod deploy;
@@ -51,7 +55,7 @@ pub enum ManagedSubject {
     Organization,
 }
 
-/// Returns the part of this API that `path` belongs to, or `None` if it belongs to another API.
+/// Returns the part of this API that `path` belongs to, or `None` if it belongs to a different API.
 pub fn subject_for_path(path: &str) -> Option<ManagedSubject> {
     if !path.starts_with("/v1/o/") && !path.starts_with("/v1/organizations/") {
         return None;
@@ -107,7 +111,8 @@ impl ManagementApi<'_> {
             body,
         };
 
-        // A load balancer may have sent the client's last request to another node.
+        // A load balancer may have sent the client's last request to another node, so this node
+        // first catches up to see that change.
         self.deployments.store.registry.catch_up().await;
         if subject == ManagedSubject::Organization {
             return Box::pin(organization::handle(self, &call))
@@ -139,9 +144,11 @@ impl ManagementApi<'_> {
         };
         let verb = call.verb.as_str();
         match (verb, &*call.path) {
-            ("GET", []) => Ok(
-                json!({ "name": self.organization_name(), "environments": self.environments().await }),
-            ),
+            ("GET", []) => {
+                let name = self.organization_name();
+                let environments = self.environments().await;
+                Ok(json!({ "name": name, "environments": environments }))
+            }
             ("GET", ["environments" | "e"]) => Ok(json!(self.environments().await)),
             ("GET", ["environments" | "e", _, "virtualhosts"]) => Ok(json!(["default"])),
             ("GET", ["environments" | "e", _, "virtualhosts", name]) => {
@@ -383,7 +390,9 @@ impl ManagementApi<'_> {
     pub async fn set_environment(&self, text: Bytes) -> Result<(), ManagementError> {
         let yaml = String::from_utf8_lossy(&text).into_owned();
         let bad_request = |reason: String| refuse(StatusCode::BAD_REQUEST, reason);
-        let environment = LoadedEnvironment::parse(&yaml, "", None).map_err(bad_request)?;
+        let (source, directory) = ("", None);
+        let environment =
+            LoadedEnvironment::parse(&yaml, source, directory).map_err(bad_request)?;
         HostCertificates::new(&environment.settings.certificates)
             .map_err(|error| bad_request(error.to_string()))?;
         for (path, route) in &environment.settings.routes {
@@ -396,7 +405,8 @@ impl ManagementApi<'_> {
         let bundles = self
             .bundles_in(&deployments, &environment.settings.name)
             .await;
-        // An operator must be able to replace a file that cannot be read.
+        // An operator must be able to replace a file that cannot be read, so such a file counts as
+        // empty.
         let before = self
             .deployments
             .environment_for(deployments.environment.as_ref())

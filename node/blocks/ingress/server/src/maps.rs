@@ -1,5 +1,5 @@
-//! Key value maps: the values that flows have written. All nodes of the cluster share them, and
-//! they survive restarts.
+//! The values that API proxies have written to Apigee's key value maps. All nodes of the cluster
+//! share them, and they survive restarts.
 //!
 //! The built-in store has one bucket for each map. A node reads a value at most once in
 //! [`CACHE_TTL`], so that flows can read their settings from a map. If the map's owner does not
@@ -26,6 +26,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum size of all values that the node keeps in memory, in bytes.
 const MAX_CACHE_BYTES: u64 = 16 << 20;
+/// The estimated memory of an entry, besides its key and value.
+const ENTRY_OVERHEAD_BYTES: usize = 100;
 
 /// The value that a flow has written under a key, or `None` if it has deleted the value from the
 /// environment or the bundle.
@@ -57,15 +59,11 @@ impl CachedMapValue {
 impl KeyValueMaps {
     pub fn new(actors: Actors) -> Self {
         let weight = |(_, key): &(String, ScopedKey), value: &CachedMapValue| {
-            let size = key.key.len()
-                + value
-                    .last
-                    .iter()
-                    .flatten()
-                    .flatten()
-                    .map(String::len)
-                    .sum::<usize>()
-                + 100;
+            let value_bytes = match &value.last {
+                Ok(Some(Some(text))) => text.len(),
+                Ok(Some(None) | None) | Err(_) => 0,
+            };
+            let size = key.key.len() + value_bytes + ENTRY_OVERHEAD_BYTES;
             u32::try_from(size).unwrap_or(u32::MAX)
         };
 
@@ -91,9 +89,8 @@ impl KeyValueMaps {
         let cache_key = (environment.to_owned(), key.clone());
         let started = clock::monotonic();
         let cached = self.cache.get(&cache_key);
-        if let Some(cached) = cached
-            .as_ref()
-            .filter(|cached| started.saturating_since(cached.cached_at) < CACHE_TTL)
+        if let Some(cached) = &cached
+            && started.saturating_since(cached.cached_at) < CACHE_TTL
         {
             return cached.last.clone();
         }
@@ -112,7 +109,8 @@ impl KeyValueMaps {
                 cached.and_then(|cached| cached.last.ok()).ok_or(why)
             });
 
-        // A flow of this node may have written the key meanwhile.
+        // A flow of this node may have written the key meanwhile, and that newer value must not be
+        // replaced.
         let entry = self.cache.entry(cache_key).or_insert_with_if(
             || CachedMapValue::new(read),
             |cached| cached.cached_at <= started,
@@ -157,7 +155,7 @@ impl KeyValueMaps {
             let (rows, more) = page.map_err(|error| KeyValueMapError::Store(error.to_string()))?;
             let is_last = !more || rows.is_empty();
             for row in rows {
-                bytes += (row.key.len() + row.value.value.len() + 100) as u64;
+                bytes += (row.key.len() + row.value.value.len() + ENTRY_OVERHEAD_BYTES) as u64;
                 entries.insert(
                     row.key,
                     serde_json::from_slice(&row.value.value)

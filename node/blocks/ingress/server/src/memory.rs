@@ -1,4 +1,8 @@
-//! The responses that this node keeps, for `ResponseCache` and for callouts.
+//! The responses that this node caches in memory, for the `ResponseCache` policy and the service
+//! callouts of API proxies.
+//!
+//! Removals from other nodes arrive late, so each has an age and spares the entries that were
+//! stored after it.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -11,6 +15,8 @@ use moka::sync::Cache;
 
 /// The maximum total size of the cached values.
 const CACHE_BYTES: u64 = 64 << 20;
+/// The estimated memory of an entry, besides its key and value.
+const ENTRY_OVERHEAD_BYTES: usize = 100;
 
 #[derive(Clone)]
 struct CachedValue {
@@ -50,7 +56,7 @@ pub struct FlowMemory {
 impl Default for FlowMemory {
     fn default() -> Self {
         let weight = |key: &CacheEntryId, value: &CachedValue| {
-            let size = key.0.len() + value.value.size() + 100;
+            let size = key.0.len() + value.value.size() + ENTRY_OVERHEAD_BYTES;
             u32::try_from(size).unwrap_or(u32::MAX)
         };
 
@@ -81,7 +87,8 @@ impl FlowMemory {
     }
 
     pub fn is_empty(&self) -> bool {
-        // Without requests, the cache would keep expired entries and the closures of removals.
+        // The cache cleans up only when it is used. Without this call, an idle one would keep
+        // expired entries and the closures of removals.
         self.cache.run_pending_tasks();
         self.cache.iter().next().is_none()
     }
@@ -92,7 +99,8 @@ impl FlowMemory {
         let now = clock::monotonic();
         let has_age = move |entry: &CachedValue, age| now.saturating_since(entry.stored_at) >= age;
 
-        // Only a purge visits all entries.
+        // A removal with children must visit all entries, so these are collected and applied in one
+        // pass.
         let mut purges = HashMap::new();
         for (removal, age) in removals {
             match removal {
@@ -119,7 +127,7 @@ impl FlowMemory {
                 .filter_map(|prefix| purges.get(prefix))
                 .any(|age| has_age(entry, *age))
         };
-        // This fails only if the builder has not enabled it.
+        // This fails only without `support_invalidation_closures`, which `default` sets.
         let _ = self.cache.invalidate_entries_if(is_removed);
     }
 }

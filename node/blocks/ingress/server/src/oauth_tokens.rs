@@ -1,5 +1,5 @@
-//! OAuth tokens in the built-in store. All nodes of the cluster share them, and they survive
-//! crashes.
+//! The OAuth tokens of API proxies, kept in the built-in store. All nodes of the cluster share
+//! them, and they survive crashes.
 //!
 //! Each key has a bucket of its own, so the tokens are spread over all partitions. A node uses what
 //! it has read for [`CACHE_TTL`]. After that it queries the owner again, and it refuses the token
@@ -26,6 +26,8 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_ATTEMPTS: usize = 3;
 /// The maximum size of all values that the node keeps in memory, in bytes.
 const MAX_CACHE_BYTES: u64 = 16 << 20;
+/// The estimated memory of a cache entry, besides its value.
+const ENTRY_OVERHEAD_BYTES: usize = 300;
 
 /// The cluster's OAuth token store, with a short-lived local cache.
 pub struct ReplicatedTokens {
@@ -59,13 +61,11 @@ impl CachedTokenRead {
 impl ReplicatedTokens {
     pub fn new(actors: Actors) -> Self {
         let weight = |_: &(String, String), cached: &CachedTokenRead| {
-            let size = cached
-                .read
-                .iter()
-                .flatten()
-                .map(|stored| stored.value.len())
-                .sum::<usize>()
-                + 300;
+            let value_bytes = match &cached.read {
+                Some(Some(stored)) => stored.value.len(),
+                Some(None) | None => 0,
+            };
+            let size = value_bytes + ENTRY_OVERHEAD_BYTES;
             u32::try_from(size).unwrap_or(u32::MAX)
         };
 
@@ -100,7 +100,8 @@ impl ReplicatedTokens {
             tokio::time::timeout(STORE_TIMEOUT, Box::pin(self.read_from_store(&bucket, key))).await;
         let read = read.unwrap_or(Err(TokenStoreUnavailable))?;
 
-        // Tokens that an unauthenticated client makes up must not evict real ones.
+        // A miss is cached only for `Recent`, so that tokens which an unauthenticated client makes
+        // up cannot evict real ones.
         if read.is_some() || freshness == TokenFreshness::Recent {
             let cached = CachedTokenRead {
                 read: Some(read.clone()),
@@ -124,6 +125,8 @@ impl ReplicatedTokens {
         let written =
             tokio::time::timeout(STORE_TIMEOUT, Box::pin(self.commit(&bucket, &write))).await;
 
+        // Leave a marker instead of removing the entry, so that a read which began before this
+        // write cannot cache the old value.
         self.cache.insert(
             (environment.to_owned(), write.key),
             CachedTokenRead {

@@ -1,4 +1,10 @@
-//! Implements the I/O of a flow: sends its outbound calls and returns their responses.
+//! Implements `Outside`, the trait through which the flow of an API proxy does all its I/O, because
+//! the crate that runs flows has none.
+//!
+//! This file sends outbound calls: to servers, apps, services, actors and other proxies. It keeps
+//! clients away from an app's *callbacks*, the paths that only its node may call. `bodies` reads
+//! bodies into memory, `script_steps` runs scripts, and `cache` and `message_log` serve the
+//! policies for caching and logging.
 
 mod bodies;
 mod cache;
@@ -193,7 +199,10 @@ impl Outside for RequestOutside {
             Ok(Some(written)) => Ok(written),
             Ok(None) => self.initial_map_value(entry),
             // The initial value from the environment or the bundle is better than an error.
-            Err(error) => self.initial_map_value(entry)?.map(Some).ok_or(error),
+            Err(error) => match self.initial_map_value(entry)? {
+                Some(initial) => Ok(Some(initial)),
+                None => Err(error),
+            },
         }
     }
 
@@ -202,6 +211,7 @@ impl Outside for RequestOutside {
         entry: MapEntry,
         value: Option<String>,
     ) -> Result<(), KeyValueMapError> {
+        // A deletion is stored only if it must hide an initial value. Otherwise the key is reset.
         let must_be_stored = value.is_some() || self.initial_map_value(&entry) != Ok(None);
         self.ingress
             .maps
@@ -357,6 +367,7 @@ impl RequestOutside {
                 let mut request = self.build_request(&mut call.message)?;
                 // With this id, a client could enter a turn of the actor that still runs.
                 request.headers_mut().remove(REENTRANCY_ID);
+                // With this mark, the call cannot reach the actor methods that receive events.
                 if !call.opens_callback {
                     request.headers_mut().insert(
                         internal_headers::EVENT_METHODS_DENIED,
@@ -454,8 +465,8 @@ impl RequestOutside {
             .map_err(|_| CallError::Path(AmbiguousPath))?;
 
         let mut request = self.build_request(&mut call.message)?;
-        // An app that no node serves may have these paths, too. The node of an app knows its other
-        // callbacks.
+        // Reserved paths and notifications are refused here, because the callee may have no node
+        // that would do so. Its other callbacks are known only to its node, which refuses them.
         let is_notification = callback_paths::is_notification(
             request.method(),
             request.uri(),
@@ -626,7 +637,7 @@ impl RequestOutside {
             reached.unwrap_or_else(|_| Err(CallError::Unreachable("timeout".to_owned())))?;
 
             let outside = self.without_bodies();
-            // The request may end before this call, which still has its body.
+            // The request may end before this call, so the call's body is counted separately.
             let memory =
                 HeldMemory::without_limit(call.message.bytes().map_or(0, Bytes::len) as u64);
             self.ingress
@@ -697,7 +708,8 @@ impl RequestOutside {
         let mut request = Request::new(match &message.content {
             MessageContent::Absent => Body::empty(),
             MessageContent::Whole(bytes) => Body::full(bytes.clone()),
-            // Some receivers need the whole body in memory.
+            // Some receivers need the whole body in memory, so it is counted against the node's
+            // limit.
             MessageContent::Streamed => {
                 let memory = Arc::new(HeldMemory::with_headroom());
                 self.memory.lock().push(memory.clone());
@@ -736,7 +748,8 @@ impl RequestOutside {
         );
         let mut response = Response::new(match message.content {
             MessageContent::Absent => Body::empty(),
-            // A slow client keeps the body in memory after the flow has ended.
+            // A slow client keeps the body in memory after the flow has ended, so it is counted
+            // until it is sent.
             MessageContent::Whole(bytes) => Body::full(HeldResponse::hold(bytes, None)),
             MessageContent::Streamed => self.response_body.lock().take().unwrap_or_default(),
         });
@@ -796,12 +809,15 @@ pub fn fault_response(fault: &FlowFault) -> Response<Body> {
 /// `keeps_length` retains `Content-Length`, because a HEAD reports the length of the response to a
 /// GET.
 fn strip_connection_headers(headers: &mut HeaderMap, keeps_length: bool) {
-    let length = headers
-        .get(CONTENT_LENGTH)
-        .cloned()
-        .filter(|_| keeps_length);
+    let length = if keeps_length {
+        headers.get(CONTENT_LENGTH).cloned()
+    } else {
+        None
+    };
     strip_connection(headers);
-    headers.extend(length.map(|length| (CONTENT_LENGTH, length)));
+    if let Some(length) = length {
+        headers.insert(CONTENT_LENGTH, length);
+    }
 }
 
 fn message_from_head(mut head: http::response::Parts, is_head: bool) -> HttpMessage {

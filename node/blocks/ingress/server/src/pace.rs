@@ -1,4 +1,7 @@
-//! Ends a call if no part of a body was transferred for too long.
+//! Ends an outbound call of the ingress if no part of a body was transferred for too long.
+//!
+//! An upload that makes progress may take longer than the idle timeout. A stalled one is blamed on
+//! the side that has stopped, so that a slow client does not count as a failure of the server.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Checks the health of target servers, as configured in the load balancers of bundles.
+//! Checks the health of target servers, as configured in the load balancers of API proxies. A
+//! balancer stops using a server whose probes fail, until one succeeds.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -51,6 +52,7 @@ async fn probe_periodically(
 ) {
     while let Some(proxies) = served.upgrade() {
         let environment = proxies.environment.clone();
+        // Holding the proxies while waiting would keep a replaced deployment and its probes alive.
         drop(proxies);
 
         let result = tokio::time::timeout(

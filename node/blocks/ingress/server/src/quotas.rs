@@ -98,6 +98,7 @@ impl SharedQuotas {
             .iter()
             .filter(|(_, record)| record.role == StoredRole::Storage && !record.leaving);
         let mut nodes: Vec<NodeId> = storage_nodes.map(|(node, _)| *node).filter(is_up).collect();
+        // Rendezvous hashing: a change of members moves only the keys of that member.
         nodes.sort_by_key(|node| {
             std::cmp::Reverse(xxh3_64_with_seed(hash_input.as_bytes(), node.0))
         });
@@ -130,7 +131,7 @@ impl QuotaCounts {
     /// count is fetched from there first.
     async fn count_as_owner(&self, request: &QuotaRequest, next: Option<NodeId>) -> QuotaResponse {
         let is_known = self.book.lock().contains_key(&request.key);
-        if let Some(next) = next.filter(|_| !is_known) {
+        if !is_known && let Some(next) = next {
             let call = wire::QuotaCall {
                 takes_over: true,
                 ..encode(request)

@@ -1,13 +1,13 @@
 //! Runs scripts in child processes, because killing a process is the only way to stop any script.
 //!
 //! Each process belongs to a thread of the node, which serves its requests and enforces its limits
-//! (`step`). A request borrows both, with a realm that the process has created in advance. It keeps
-//! them only while its scripts store objects for later steps. Then the process creates the next
-//! realm and waits. A node without scripts has no such process.
+//! (`step`). A request borrows both, with a realm (a fresh JavaScript engine) that the process has
+//! created in advance. It keeps them only while its scripts store objects for later steps. Then the
+//! process creates the next realm and waits. A node without scripts has no such process.
 //!
 //! A running script holds a permit of the compute pool, from the share of its proxy. A script that
-//! waits for a call holds its process, but no permit. The memory of a borrowed process counts as
-//! body memory.
+//! waits for a call holds its process, but no permit. The memory of a borrowed process counts
+//! against the node's memory limit for bodies.
 
 pub mod process;
 pub mod step;
@@ -153,8 +153,8 @@ fn serve_requests(mut session: ScriptSession, idle: &Weak<IdleScriptThreads>) ->
             .and_then(|()| process.memory())
             .is_ok_and(|bytes| bytes <= MAX_IDLE_BYTES);
         let (sender, next) = sync_channel(1);
-        match idle.upgrade().filter(|_| is_reusable) {
-            Some(idle) if idle.lock().len() < MAX_IDLE => {
+        match idle.upgrade() {
+            Some(idle) if is_reusable && idle.lock().len() < MAX_IDLE => {
                 idle.lock().push((std::thread::current().id(), sender))
             }
             Some(_) | None => return Ok(()),
@@ -179,12 +179,14 @@ fn next_session(
     next: &Receiver<ScriptSession>,
     idle: &Weak<IdleScriptThreads>,
 ) -> Option<ScriptSession> {
-    next.recv_timeout(IDLE_TIMEOUT).ok().or_else(|| {
-        let thread_id = std::thread::current().id();
-        idle.upgrade()?
-            .lock()
-            .retain(|(thread, _)| *thread != thread_id);
-        // This fails at once, unless a request has just taken the sender from the list.
-        next.recv().ok()
-    })
+    if let Ok(session) = next.recv_timeout(IDLE_TIMEOUT) {
+        return Some(session);
+    }
+
+    let thread_id = std::thread::current().id();
+    idle.upgrade()?
+        .lock()
+        .retain(|(thread, _)| *thread != thread_id);
+    // This fails at once, unless a request has just taken the sender from the list.
+    next.recv().ok()
 }

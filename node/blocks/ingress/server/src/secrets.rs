@@ -1,4 +1,5 @@
-//! Reads the secrets that an environment names: files and variables of this node.
+//! Reads the secrets that the ingress's environment file names: files and environment variables of
+//! this node.
 //!
 //! A proxy can send such a value to any client. So an environment must not name the node's own
 //! tokens and keys.

@@ -1,4 +1,8 @@
-//! Accepts the requests of clients, routes them to proxies, and returns the responses.
+//! The HTTP handler of the ingress ports: routes each request to its API proxy, runs the proxy's
+//! flow, and returns the response.
+//!
+//! The ports are public, so it first refuses ambiguous hosts and paths and requests that loop, and
+//! limits the requests in progress in total, per proxy and per client.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -159,9 +163,11 @@ impl IngressServer {
         let proxy_slot =
             self.proxy_shares
                 .try_acquire_in_group(version, &routed.proxy.name, network);
-        let Some(slots) = proxy_slot.zip(self.client_shares.try_acquire(version, network)) else {
+        let client_slot = self.client_shares.try_acquire(version, network);
+        let (Some(proxy_slot), Some(client_slot)) = (proxy_slot, client_slot) else {
             return overloaded("too many requests to this proxy are in progress");
         };
+        let slots = (proxy_slot, client_slot);
 
         let client = self.client_facts(&host, network);
         let compute_share = ["proxy/", &routed.proxy.name].concat();
@@ -228,8 +234,8 @@ fn prepare_headers(
     host: &str,
     base_path: &str,
 ) -> Span {
-    // Strip these headers first. Otherwise the client could name headers that the node or a
-    // policy adds, and the target would not get them.
+    // First strip the headers that `Connection` names. Otherwise the client could name headers that
+    // the node or a policy adds, and the target would not get them.
     strip_connection_options(request.headers_mut());
 
     let span = spans::begin_request_span(request, base_path);

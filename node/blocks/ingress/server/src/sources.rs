@@ -1,5 +1,7 @@
-//! Reads bundles and the environment from the paths on the command line. `store` reads those of the
-//! cluster.
+//! Reads bundles (the files of API proxies and shared flows) and the ingress's environment file
+//! from the paths on the command line. `store` reads those of the cluster.
+//!
+//! They are read again and again, so a source that cannot be read keeps its last version.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -72,7 +74,8 @@ pub(crate) fn read_local(
     secrets.reload_into(&mut environment);
     environment.set_managed(&desired.organization.content);
 
-    // An unchanged environment keeps its connections.
+    // Connection pools are keyed by the address of the environment, so reusing the `Arc` of an
+    // unchanged one keeps them.
     let is_same = environment == *last.environment;
     desired.environment = if is_same {
         last.environment.clone()
@@ -80,12 +83,12 @@ pub(crate) fn read_local(
         Arc::new(environment)
     };
 
-    for (path, result) in config
+    let local_bundles = config
         .proxies
         .as_deref()
         .map(read_directory)
-        .unwrap_or_default()
-    {
+        .unwrap_or_default();
+    for (path, result) in local_bundles {
         match result {
             Ok(bundle) => desired.bundles.push(bundle),
             Err(problem) => {
@@ -176,16 +179,17 @@ pub fn find_bundles(root: &Path) -> Vec<PathBuf> {
     }
 
     while let Some(directory) = directories.pop() {
-        for entry in std::fs::read_dir(&directory)
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
+        let Ok(entries) = std::fs::read_dir(&directory) else {
+            continue;
+        };
+        for entry in entries.flatten() {
             let path = entry.path();
             if is_bundle(&path) || (directory == root && is_zip(&path)) {
                 found.push(path.clone());
             }
 
+            // A directory with both kinds stands for its proxy, so its shared flow is listed
+            // separately.
             let shared = path.join(BundleKind::SharedFlow.directory());
             if shared.is_dir() && path.join(BundleKind::Proxy.directory()).is_dir() {
                 found.push(shared);

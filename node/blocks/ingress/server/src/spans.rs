@@ -1,5 +1,5 @@
-//! Creates the spans for a trace collector: one for each client request, and one for each call to a
-//! server.
+//! Creates the ingress's spans for a trace collector: one for each client request, and one for each
+//! call to a server.
 
 use callboard_http::trace_context::{TRACEPARENT, TRACESTATE};
 use callboard_telemetry::traces::span::{Span, SpanKind};
@@ -27,7 +27,7 @@ pub fn begin_call_span<B>(request: &mut Request<B>, server: &str) -> Span {
 }
 
 /// The headers that name the trace of a request. A message that a flow creates has no headers of
-/// the client.
+/// the client, so these are added to each call.
 #[derive(Debug, Clone, Default)]
 pub struct TraceHeaders {
     parent: Option<HeaderValue>,

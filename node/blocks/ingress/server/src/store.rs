@@ -1,5 +1,10 @@
 //! Reads the cluster's bundles and environment file from the registry, and caches their files on
-//! disk.
+//! disk, so that the node can restart alone.
+//!
+//! The environment file and the *organization* (what the management API configures) are documents.
+//! Each has a large row, fetched on demand, and a summary with its digest and an *excerpt*: its
+//! flow hooks, the shared flows that run for all proxies. A restore may bring only the excerpt, and
+//! the digest is then empty.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -256,7 +261,8 @@ impl BundleStore {
         revision: u32,
         listing: &[(String, BundleFile)],
     ) -> Option<BundleFiles> {
-        let mut files = BundleFiles::new(parse_kind(bundle.0));
+        let (kind, _name) = bundle;
+        let mut files = BundleFiles::new(parse_kind(kind));
         let reads = listing.iter().map(|(path, file)| async move {
             Some((
                 path.clone(),

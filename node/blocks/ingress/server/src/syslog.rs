@@ -1,4 +1,4 @@
-//! Delivers the lines of `MessageLogging`.
+//! Delivers the lines of the `MessageLogging` policy to syslog servers.
 //!
 //! Each syslog server has a queue, and a task that ends when it is idle. No request waits for a
 //! server: if the queue is full or the server fails, lines are dropped and counted.
@@ -108,7 +108,8 @@ impl SyslogConnection {
         let addresses: Vec<SocketAddr> = tokio::net::lookup_host((host, port)).await?.collect();
         egress::check(&addresses)?;
 
-        // UDP does not show where a server listens. IPv4 is the better guess.
+        // UDP does not show on which of its addresses a server listens, and IPv4 is the better
+        // guess.
         let destination = *addresses
             .iter()
             .find(|address| address.is_ipv4())

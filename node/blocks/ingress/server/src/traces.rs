@@ -1,5 +1,5 @@
-//! Traces of requests, for `callboard proxies trace`. Requests are traced only while a client waits
-//! for a trace.
+//! Step-by-step traces of requests to API proxies, for `callboard proxies trace`. Requests are
+//! traced only while a client waits for a trace.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,9 +43,9 @@ impl TraceRequests {
     /// Returns `None` if too many clients are already waiting.
     pub fn subscribe_next(&self, proxy: &str) -> Option<oneshot::Receiver<RequestTrace>> {
         let mut waiting = self.waiting.lock();
-        waiting
-            .values_mut()
-            .for_each(|senders| senders.retain(|sender| !sender.is_closed()));
+        for senders in waiting.values_mut() {
+            senders.retain(|sender| !sender.is_closed());
+        }
         if waiting.values().map(Vec::len).sum::<usize>() >= MAX_WAITING {
             return None;
         }

@@ -14,7 +14,8 @@ pub(crate) fn is_label(name: &str) -> bool {
         .is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
 }
 
-/// Removes what a publisher has written under these names, and adds the entries of a dead letter.
+/// Adds the dead-letter entries if the event is a dead letter. Any that its publisher has set are
+/// removed, so that they cannot be forged.
 pub fn label(metadata: &mut EventMetadata, letter: Option<&DeadLetterRecord>) {
     metadata.retain(|name, _| !is_label(name));
     let Some(DeadLetterRecord {

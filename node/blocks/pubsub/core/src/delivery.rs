@@ -65,9 +65,9 @@ pub enum DropReason {
 }
 
 impl DropReason {
-    /// Whether the event is parked unless it becomes a dead letter. A missing handler is mostly a
-    /// mistake, not a decision about the event. Rules may be meant as a filter: parking what they
-    /// leave out would fill the topic.
+    /// Whether the event is parked, that is kept for an operator, unless it becomes a dead letter.
+    /// A missing handler is mostly a mistake, not a decision about the event. Routing rules may be
+    /// meant as a filter: parking what they leave out would fill the topic.
     pub fn should_park(self) -> bool {
         match self {
             Self::NotFound | Self::NoHandler => true,

@@ -14,6 +14,8 @@
 //!
 //! - A *parked* event is one that a consumer group has given up on, kept for an operator to
 //!   redeliver or discard.
+//! - A *shard* is one ordered part of a topic, stored in one partition.
+//! - A *cursor* is the stored progress of one consumer group in one shard.
 //!
 //! # Guarantees
 //!

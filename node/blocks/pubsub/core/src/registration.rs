@@ -1,4 +1,5 @@
-//! The registration of a consumer group in the log, and the cursor that it then gets in each shard.
+//! The registration of a consumer group in the log, and the *cursor*, its stored position, that it
+//! then gets in each shard of the topic.
 //!
 //! [`GroupStart`] says where the user wants the group to begin.
 
@@ -20,8 +21,8 @@ pub struct GroupSettings {
     pub retention: Option<Duration>,
     /// Whether the group ends with its node.
     pub is_ephemeral: bool,
-    /// The fingerprint of its subscription for actors. Groups with the same one are names of one
-    /// subscription.
+    /// The fingerprint of its subscription for actors. Groups with the same fingerprint are the
+    /// same subscription under different names.
     pub actor_target: Option<u64>,
 }
 
@@ -83,7 +84,7 @@ impl CursorStart {
             skips_expired_by: is_late.then_some(registration.seen_at),
         };
         Some(Self {
-            since: registration.since.filter(|_| !gets_all),
+            since: if gets_all { None } else { registration.since },
             terms,
         })
     }

@@ -1,5 +1,5 @@
-//! The delivery of one shard: which event goes to which subscriber next, and what its outcome
-//! changes.
+//! The delivery of one shard, an ordered part of a topic: which event goes to which subscriber
+//! next, and what its outcome changes.
 //!
 //! The log is the source of truth for events, cursors and attempts. The owner of the partition
 //! keeps a bounded window of it for each consumer group, and loses nothing but acknowledgements of

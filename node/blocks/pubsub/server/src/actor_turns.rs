@@ -1,10 +1,10 @@
 //! Delivers events to actors. An event becomes an ordinary call of an actor's method, with the
 //! envelope as its body.
 //!
-//! The call carries the event's mark. The actor's owner commits the mark together with the writes
-//! of the turn, and acknowledges a later delivery of the same event without a turn. So the event
-//! changes the actor exactly once, although its acknowledgement is a commit of its own, maybe in
-//! another partition.
+//! The call carries the event's *mark*, which identifies its position in the topic. The actor's
+//! owner commits the mark together with the writes of the turn, and acknowledges a later delivery
+//! of the same event without a turn. So the event changes the actor exactly once, although its
+//! acknowledgement is a commit of its own, maybe in another partition.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +64,11 @@ pub async fn deliver(
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     detach_from_publisher(&mut headers);
     let mut turn = ActorTurn::call(actor, AppCall { uri, headers, body }, None);
-    turn.event = mark.filter(|_| target.is_transactional).map(Box::new);
+    turn.event = if target.is_transactional {
+        mark.map(Box::new)
+    } else {
+        None
+    };
     turn.response_timeout = timeout;
     let turn = Arc::new(turn);
 
@@ -76,11 +80,11 @@ pub async fn deliver(
     classify_response(response, turn.event.is_some())
 }
 
-/// Replaces the publisher's turn mark in the trace context, because the publishing turn does not
-/// wait for this call. A recorded delivery already has a different mark.
+/// Replaces the id of the publisher's turn in the trace context, because that turn does not wait
+/// for this call. A delivery with a recorded span already has an id of its own.
 fn detach_from_publisher(headers: &mut HeaderMap) {
-    if let Some(context) =
-        SpanContext::from_headers(headers).filter(|_| !span::is_recorded(headers))
+    if let Some(context) = SpanContext::from_headers(headers)
+        && !span::is_recorded(headers)
     {
         mark_turn(headers, Some(context), rand::random);
     }
@@ -94,7 +98,7 @@ fn classify_response(response: Result<Response<Bytes>, Error>, has_mark: bool) -
             let text = String::from_utf8_lossy(&body[..body.len().min(MAX_QUOTED_BYTES)]);
             ActorTurnOutcome::Failed(format!("the actor has failed with status {status}: {text}"))
         }
-        // A deployment uses up no attempt of an event.
+        // The turn was cut off, for example by a rolling restart. That must not use up an attempt.
         Err(error @ Error::Owner(OwnerError::Cut)) => ActorTurnOutcome::NotSent(error.to_string()),
         // The turn may have committed. If this were the last attempt, a handled event would be
         // parked, and would have its effect again when an operator delivers it.

@@ -1,4 +1,6 @@
-//! Pub/sub for operators: finds the topic, and calls the broker.
+//! The cluster API's handlers for topics, with which operators inspect and repair pub/sub. Each
+//! finds the topic, and calls the broker. A *parked* event is one that a consumer group has given
+//! up on.
 
 use callboard_actors::Error;
 use callboard_actors::admin::errors::read_failed;
@@ -118,7 +120,9 @@ pub async fn parked(api: &PubsubApi, request: ListParked) -> Result<EventPage, A
 ///
 /// A parameter is invalid, the event does not exist, or an owner does not respond.
 pub async fn event(api: &PubsubApi, request: GetEvent) -> Result<EventContent, ApiError> {
-    if let Some(event) = DelayedAddress::parse(&request.event).filter(|_| request.group.is_none()) {
+    if request.group.is_none()
+        && let Some(event) = DelayedAddress::parse(&request.event)
+    {
         let topic = resolve_topic(
             api,
             request.namespace,
@@ -217,9 +221,12 @@ pub async fn send_back(api: &PubsubApi, request: SendBackLetters) -> Result<Topi
         },
     )
     .await?;
-    let Some(event) = event.filter(|_| changed.done == 0) else {
+    let Some(event) = event else {
         return Ok(changed);
     };
+    if changed.done != 0 {
+        return Ok(changed);
+    }
 
     // The requested event was not sent back, so find out why.
     let found = api

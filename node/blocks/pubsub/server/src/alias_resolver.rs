@@ -1,9 +1,12 @@
-//! Finds the stored name of each component of this node, and the topics that other names of its
-//! broker protect.
+//! Resolves the aliases among this node's pub/sub components.
 //!
-//! A node records its components in the table of its namespace, and caches the result. Before it
-//! uses a name that has aliases, it invalidates the caches of all nodes. Those neither publish nor
-//! deliver until they have read the table again. A node that misses the notice reads the table
+//! Components with different names that point to the same broker are *aliases*. They keep their
+//! topics under one *stored name*, and share the restrictions on them, so that an app cannot bypass
+//! one by using another name. Here a *file* is a component as its YAML file defines it.
+//!
+//! A node records its components in the alias table of its namespace, and caches the result. Before
+//! it uses a name that has aliases, it invalidates the caches of all nodes. Those neither publish
+//! nor deliver until they have read the table again. A node that misses the notice reads the table
 //! after [`REFRESH_INTERVAL`].
 
 use std::sync::Arc;
@@ -95,15 +98,17 @@ impl AliasCache {
 
             cache.state.send_modify(|state| {
                 state.notices += 1;
-                state.restores += u64::from(matches!(notice, AliasNotice::Restored));
+                if matches!(notice, AliasNotice::Restored) {
+                    state.restores += 1;
+                }
             });
             cache.refresh_requested.notify_one();
         })
     }
 }
 
-/// The components that this process has recorded. It does so once, because two instances may have
-/// different files.
+/// The components that this process has recorded. It records each only once: two instances of an
+/// app may have different files, and would keep overwriting each other.
 #[derive(Default)]
 struct DeclaredComponents {
     files: Vec<Arc<PubsubComponent>>,
@@ -217,7 +222,11 @@ impl AliasResolver {
             return Some(file.clone());
         }
         let state = self.cache.state.borrow();
-        state.find(file).filter(|_| state.is_valid())
+        if state.is_valid() {
+            state.find(file)
+        } else {
+            None
+        }
     }
 
     fn resolve_in_cluster<'a>(
@@ -239,6 +248,8 @@ impl AliasResolver {
                     return Ok(resolved);
                 }
 
+                // A failed refresh is an error only now, because it may still have resolved this
+                // component.
                 outcome?;
                 self.cache.refresh_requested.notify_one();
                 outcome = self.refresh(&mut declared).await;

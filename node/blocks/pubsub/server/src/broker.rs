@@ -1,5 +1,8 @@
 //! The broker: it publishes, and delivers the events of the partitions that this node owns.
 //!
+//! A *shard* is an ordered part of a topic, stored in one partition. A *group* is a consumer group,
+//! and its *window* holds the events that it is working on.
+//!
 //! ```text
 //!   handle       Broker: publishes, registers groups, and starts the rest in each owner's epoch
 //!   alias_rows   stores which names share their topics

@@ -1,5 +1,7 @@
-//! Decides which subscriptions the app of this node may have, if names have owners: it must own
-//! their consumer groups, and stay within its share of each Component.
+//! Decides which subscriptions the app of this node may have, if *names have owners*: a mode of the
+//! cluster in which a name belongs to the app that has claimed it. The app must then own its
+//! consumer groups, and stay within its share of each Component, so that it cannot take the events
+//! or the capacity of other apps.
 //!
 //! A Component stores one record for each topic and group, for seven days after their last use. So
 //! the share counts the stored records, and not the subscriptions that run. Instances that register
@@ -47,7 +49,7 @@ pub trait GroupOwners: Send + Sync {
     /// Whether names have owners.
     fn is_enabled(&self) -> bool;
 
-    /// Returns a receiver that is notified whenever a claim may get another verdict.
+    /// Returns a receiver that is notified whenever a claim may get a different verdict.
     fn changes(&self) -> watch::Receiver<()>;
 
     /// The groups that this node's app has or has had.
@@ -123,10 +125,11 @@ impl GroupClaims {
                 );
             }
 
-            if shares
-                .get_mut(&topic.pubsub)
-                .is_none_or(|share| share.try_reserve(&topic.name, &group))
-            {
+            let fits = match shares.get_mut(&topic.pubsub) {
+                Some(share) => share.try_reserve(&topic.name, &group),
+                None => true,
+            };
+            if fits {
                 next.insert((topic, group), settings);
             } else {
                 refused.push((topic, group));
@@ -209,6 +212,7 @@ impl ComponentShare {
             .iter()
             .filter(|record| is_owned(record, &owned))
             .count();
+        // A period without an end means that the app still owns the group.
         let own_groups = owned
             .into_iter()
             .filter(|(_, period)| period.end == i64::MAX)
@@ -230,7 +234,8 @@ impl ComponentShare {
     /// Whether the app may register this record. A new one is counted.
     fn try_reserve(&mut self, topic: &str, group: &str) -> bool {
         let topics = self.topics.entry(group.to_owned()).or_default();
-        // A Component file may give the app a group of another app.
+        // A Component file may give the app a group of another app. Its existing records then count
+        // for this app too.
         if self.own_groups.insert(group.to_owned()) {
             self.app_records += topics.len();
         }

@@ -1,4 +1,5 @@
-//! Lists consumer groups that need an operator among the problems of the node.
+//! Reports the consumer groups that need an operator as problems of the node: those that have given
+//! up events, fall behind, or have no subscriber.
 
 use callboard_admin::topics::TopicLine;
 use callboard_base::clock;

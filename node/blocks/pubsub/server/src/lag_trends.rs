@@ -77,7 +77,7 @@ struct LagSamples(Vec<(Timestamp, u64)>);
 
 impl LagSamples {
     fn add(&mut self, now: Timestamp, lag: u64) {
-        // The clock may have been set back.
+        // Drop samples from the future, which exist if the clock was set back.
         self.0.retain(|(at, _)| *at < now);
         self.0.push((now, lag));
         let old = self
@@ -103,8 +103,8 @@ impl LagSamples {
         let recent = &lags[lags.len() - third..];
         let catches_up = recent.iter().rev().is_sorted() && recent.last() < recent.first();
 
-        // A lag may stand still while the app is stopped. If that lasts, the group is listed as
-        // absent.
+        // Without a subscriber, only a growing lag counts. A constant one is normal while the app
+        // is stopped, and if that lasts, the group is listed as absent.
         let threshold = if group.subscribers == 0 {
             baseline + 1
         } else {

@@ -20,10 +20,10 @@
 //! (`raft/machine/src/partition/topic/row.rs`). A node registers its groups in the log before it
 //! offers them. Gossip says only that the offers have changed (`subscriber_sync.rs`).
 //!
-//! The owner finds the actor of an event apart from the shard's task
-//! (`node/blocks/pubsub/core/src/shard/classifier.rs`). That, routing and the registry's handlers
-//! are first tried on their worker with a small budget, and run again in the compute pool if they
-//! need more. Large requests of the API begin there
+//! The owner finds the actor of an event outside the shard's task
+//! (`node/blocks/pubsub/core/src/shard/classifier.rs`). Like routing, that work is first tried on
+//! the async worker thread with a small budget, and runs again in the compute pool if it needs
+//! more. Large requests of the API begin in that pool
 //! (`node/platform/handler/src/large_requests.rs`).
 //!
 //! # Terms
@@ -33,7 +33,8 @@
 //!
 //! - A *parked* event is one that a consumer group has given up on, kept for an operator to
 //!   redeliver or discard.
-//! - The isolation *gate* keeps isolated delivery attempts apart from all others.
+//! - The isolation *gate* lets an event that may have crashed the app be delivered alone.
+//! - An actor's *mark* records which events it has handled, so that none takes effect twice.
 //!
 //! # The path of one event
 //!
@@ -60,13 +61,13 @@
 //! tried alone (`subscriber/isolation.rs`).
 //!
 //! The events of an **outbox** join the command of their state
-//! (`node/blocks/stores/src/state/operations/outbox.rs`). An **event for an actor** is a turn
-//! behind an output gate: its mark, its writes and its publishes are one commit (`actor_turns.rs`).
-//! Groups that call the same actors and method share their cursor and marks
+//! (`node/blocks/stores/src/state/operations/outbox.rs`). An **event for an actor** is a turn whose
+//! outputs are held until it ends: its mark, its writes and its publishes are one commit
+//! (`actor_turns.rs`). Groups that call the same actors and method share their cursor and marks
 //! (`raft/machine/src/partition/topic_draft/bindings.rs`).
 //!
-//! A **seek** gives a group a new generation, and the log ignores outcomes of the old one
-//! (`raft/machine/src/partition/topic_draft/seek.rs`).
+//! A **seek** moves a group's cursor and gives the group a new generation, and the log ignores
+//! outcomes of the old one (`raft/machine/src/partition/topic_draft/seek.rs`).
 
 // The future of a publish nests router, owner and log, which is deeper than the default allows.
 #![recursion_limit = "256"]

@@ -1,4 +1,7 @@
 //! Assembles pub/sub, in the two phases of a node's start.
+//!
+//! The broker and the handlers for other nodes must exist before the node accepts links. The
+//! subscriber starts afterwards, and announces the app's subscriptions to the cluster as *offers*.
 
 use std::sync::{Arc, OnceLock};
 
@@ -74,7 +77,8 @@ impl<'a> StartingPubsub<'a> {
         subscriber_sync::serve_peers(self.broker.serve_peers(handlers), &self.offers)
     }
 
-    /// Starts the subscriptions of `app`, and announces those whose groups `group_owners` grants.
+    /// Starts the subscriptions of `app`, and announces those whose consumer groups `group_owners`
+    /// grants to this app.
     pub fn start(
         self,
         gossip: &GossipHandle,

@@ -15,8 +15,9 @@
 //!   metrics    counts the deliveries
 //! ```
 //!
-//! This side stores nothing. An event for which it has no subscription, or no healthy app, is given
-//! back.
+//! This side stores nothing. An event for which it has no subscription, or no healthy app, is
+//! *given back*: the owner of its shard delivers it again, and counts no attempt. Owners learn
+//! where to deliver from the node's *offers*, which describe its subscriptions.
 
 mod calls;
 mod handler;
@@ -70,7 +71,7 @@ use running::{DeliveryClaim, RunningDeliveries};
 use streams::{StreamEnds, TopicStream};
 use table::{MAX_SUBSCRIPTIONS, ServedSubscription, SubscriptionTable, refusal};
 
-/// Events up to this size are parsed and routed on the task that has brought them, in bytes.
+/// The most payload bytes that are parsed and routed without first yielding to other calls.
 const MAX_INLINE_BYTES: usize = 16 << 10;
 /// The longest wait for subscriptions that are starting.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
@@ -83,7 +84,7 @@ pub enum Error {
     /// A subscriber is too slow. Other subscribers may have got the event.
     #[error("the queue of the subscription to topic {0} is full")]
     QueueFull(String),
-    /// The node has as many streams as it serves.
+    /// The node has reached its limit of streams.
     #[error("the node has {MAX_SUBSCRIPTIONS} streaming subscriptions")]
     TooManyStreams,
     /// The node takes no more events.
@@ -117,12 +118,14 @@ struct SubscriberInner {
     offers: watch::Sender<Arc<LocalOffers>>,
     /// The last version of the offers that the node has tried to register.
     announced: watch::Sender<u64>,
-    /// Whether all subscriptions know the stored name of their component.
+    /// Whether the component of every subscription is resolved to the name under which the cluster
+    /// stores its topics (see `alias_resolver`).
     is_resolved: watch::Sender<bool>,
     /// Whether the first request for the app's subscriptions has ended, or none is made.
     has_queried_app: watch::Sender<bool>,
     /// After this time, publishers of `pubsub.in-memory` do not wait for that request.
     publishers_wait_until: OnceLock<Instant>,
+    /// Cancelled to end all streams.
     streams_end: CancellationToken,
     ended_streams: Arc<StreamEnds>,
 }
@@ -188,12 +191,13 @@ impl Subscriber {
         subscriber
     }
 
-    /// The subscriptions of all three kinds, including those that cannot be served.
+    /// The subscriptions from files, from the app's list and from streams, including those that
+    /// cannot be served.
     pub fn subscriptions(&self) -> Vec<Arc<TopicSubscription>> {
         self.0.table.lock().listed.clone()
     }
 
-    /// Resolves the components of this node, for publishers, too.
+    /// The resolver of this node's component names, which publishers use too.
     pub fn aliases(&self) -> &Arc<AliasResolver> {
         &self.0.aliases
     }
@@ -281,6 +285,7 @@ impl Subscriber {
         topic: &str,
         mut events: Vec<OutgoingEvent>,
     ) -> Result<(), Error> {
+        // Remove dead-letter metadata, so that a publisher cannot forge it.
         for event in &mut events {
             dead_letter::label(&mut event.metadata, None);
         }
@@ -299,6 +304,7 @@ impl Subscriber {
         for (served, queue) in self.queues_for(component, topic) {
             for event in &events {
                 let (shard, event) = (shard.clone(), event.clone());
+                // In-memory events have no log, so the position only tells them apart.
                 let pending = PendingEvent {
                     shard,
                     position: rand::random(),
@@ -309,7 +315,8 @@ impl Subscriber {
                     event,
                 };
                 // Publishers do not wait for an app that is away.
-                if !queue.push(pending, served.is_healthy).await {
+                let is_queued = queue.push(pending, served.is_healthy).await;
+                if !is_queued {
                     if served.is_healthy {
                         return Err(Error::QueueFull(served.handler.subscription.topic.clone()));
                     }
@@ -474,7 +481,8 @@ impl Subscriber {
             }
         }
 
-        self.rebuild(&mut table, true);
+        let has_queried_app = true;
+        self.rebuild(&mut table, has_queried_app);
         self.0.has_queried_app.send_replace(true);
     }
 
@@ -603,12 +611,15 @@ impl Subscriber {
         }
     }
 
+    /// Delivers the queue of an in-memory subscription until it ends, and then passes the remaining
+    /// events to its successor.
     async fn run_local(self, handler: Arc<TopicHandler>, mut waiting: local::QueuedEvents) {
         let run = async {
             while let Some(dead_letters) = waiting.deliver_next(&handler).await {
                 let topic = handler.subscription.dead_letter_topic.as_deref();
                 let count = dead_letters.len();
-                if let Some(topic) = topic.filter(|_| count > 0)
+                if count > 0
+                    && let Some(topic) = topic
                     && let Err(error) = self.enqueue(&handler.component, topic, dead_letters).await
                 {
                     tracing::warn!(%error, "dead letters are lost");
@@ -680,8 +691,10 @@ impl Subscriber {
                 && offer.group == request.group
                 && offer.covers(&topic.name)
         });
+        // An offer for the exact topic wins over a wildcard.
         let offer = covering.max_by_key(|offer| *offer.topic == *topic.name)?;
-        // An owner with an older offer may let the events of one actor overtake each other.
+        // The owner has ordered the events by an outdated rule for actor ids, so those of one actor
+        // could overtake each other. Give them back.
         if offer.actor_id != request.actor_id {
             return None;
         }
@@ -742,14 +755,18 @@ impl Subscriber {
         claims: Vec<DeliveryClaim>,
         events: Vec<PendingEvent>,
     ) {
-        let Some(handler) = handler.filter(|_| !events.is_empty()) else {
+        let Some(handler) = handler else {
             return;
         };
+        if events.is_empty() {
+            return;
+        }
         let Some(slot) = handler.acquire_slot().await else {
             return;
         };
 
-        // The first poll runs on the task of the link, and other calls wait for it.
+        // The first poll runs on the task of the peer link. Yield before parsing large events, so
+        // that they do not hold up the link's other calls.
         let bytes: usize = events
             .iter()
             .map(|pending| pending.event.payload.len())
@@ -789,7 +806,7 @@ impl EventReceiver for SubscriberInner {
 }
 
 impl StreamingSubscription {
-    /// Takes the app's response to an event. A response to no open event is ignored.
+    /// Takes the app's response to an event. It is ignored if that event is not in flight.
     pub fn handle_response(&self, response: &SubscribeTopicEventsRequestProcessedAlpha1) {
         self.stream.complete(
             &response.id,

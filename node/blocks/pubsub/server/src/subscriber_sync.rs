@@ -1,9 +1,10 @@
 //! Announces this node's subscriptions to the cluster, and gives its broker those of all nodes.
 //!
 //! A node first registers each consumer group in the log, so that events are kept for it. Then it
-//! offers the subscription. Gossip carries only a digest of the offers, because they may be large.
-//! All other nodes then fetch them, even gateways: a node may get partitions later. Without
-//! subscriptions, no timer runs here.
+//! publishes an *offer*, which tells the owners of the topic's shards how to deliver to this node.
+//! Gossip carries only a digest of the offers, because they may be large. All other nodes then
+//! fetch them, even gateways: a node may get partitions later. Without subscriptions, no timer runs
+//! here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -67,7 +68,7 @@ pub struct SubscriberSync {
     pub broker: Broker,
     /// Makes the offers of this node.
     pub subscriber: Subscriber,
-    /// Decides which of them the app may have.
+    /// Decides which consumer groups the app may use.
     pub claims: GroupClaims,
     /// This node's published offers. It must be the channel that was passed to
     /// [`serve_peers`].
@@ -108,13 +109,15 @@ impl SubscriberSync {
                 .collect();
             let is_claimed = self.claims.retain_owned(&mut groups).await;
 
-            // A group with other settings registers again.
+            // A group whose settings have changed must be registered again.
             registered.retain(|group, _| groups.get(group) == previous_groups.get(group));
             previous_groups.clone_from(&groups);
             self.publish_offers(&local_offers.healthy, &registered);
 
             let failure = self.register_due(groups, &mut registered, started_at).await;
-            if let Some(reason) = failure.as_ref().filter(|_| failure != last_failure) {
+            if let Some(reason) = &failure
+                && failure != last_failure
+            {
                 tracing::warn!(
                     "a subscription waits, because its consumer group is not registered: {reason}"
                 );
@@ -180,8 +183,8 @@ impl SubscriberSync {
         }
 
         self.claims.report_refused(&refused);
-        // After a failure or a long stop, an expired record may be one that a subscriber still
-        // wants.
+        // Free capacity for refused groups by removing expired records. Not after a failure or soon
+        // after the start: then a subscriber may just not have renewed its record yet.
         if failure.is_none()
             && now.saturating_since(started_at) >= MIN_WATCH_TIME
             && let Some((topic, _)) = refused.first()
@@ -193,9 +196,10 @@ impl SubscriberSync {
                 .err()
                 .map(|error| error.to_string());
         }
-        failure.or_else(|| {
-            (!refused.is_empty()).then(|| "the app has too many subscriptions".to_owned())
-        })
+        if failure.is_none() && !refused.is_empty() {
+            return Some("the app has too many subscriptions".to_owned());
+        }
+        failure
     }
 
     fn register(
@@ -207,8 +211,8 @@ impl SubscriberSync {
         let node = self.node;
         let mut view = self.gossip.view();
         Box::pin(async move {
-            // Other nodes know this run by the number that gossip has. The view is empty until
-            // gossip has begun.
+            // Other nodes identify this process by its `node_start` in gossip. The view is empty
+            // until gossip has begun.
             let _ = view.wait_for(|view| view.node(node).is_some()).await;
             let node_start = view
                 .borrow()
@@ -216,7 +220,8 @@ impl SubscriberSync {
                 .map_or(0, |report| report.node_start);
             let run = NodeRun { node, node_start };
 
-            let written = broker.register(&group.0, &group.1, settings, run).await;
+            let (topic, group_name) = &group;
+            let written = broker.register(topic, group_name, settings, run).await;
             written.map(|()| group).map_err(|error| error.to_string())
         })
     }

@@ -110,7 +110,8 @@ fn serve_connection(
 
     let method = method.parse().map_err(std::io::Error::other)?;
     let uri = uri.parse().map_err(std::io::Error::other)?;
-    let client = client_address(stream.peer_addr()?.ip(), &headers, 0);
+    let trusted_proxies = 0;
+    let client = client_address(stream.peer_addr()?.ip(), &headers, trusted_proxies);
     let request = RegistryRequest {
         client,
         ..RegistryRequest::new(&method, &uri, headers, body.into(), now(), seed)

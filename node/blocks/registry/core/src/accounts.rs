@@ -4,7 +4,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `login`, [`password`], [`guard`] | exchanges a name and a password for a token |
-//! | `access`, `scope` | the check before every handler, also those of other APIs |
+//! | `access`, `scope` | the check before every handler, including those of other APIs |
 //! | `users`, `roles` | the endpoints that change accounts and roles |
 //! | `access_keys`, `signature` | keys of accounts, and the requests to the catalogue that they sign |
 //! | `domains` | the domains that an account may use |

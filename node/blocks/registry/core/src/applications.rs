@@ -1,4 +1,5 @@
-//! Finds applications by their AppId.
+//! Finds applications by their AppId, the identifier that the catalogue API (Alibaba's SAE) uses.
+//! An application is all services of a tenant with the same `app_id`, which is its name.
 //!
 //! An AppId is a UUID of version 5 (RFC 9562, section 5.5) of the tenant and the application's
 //! name. A row maps it back to them. Each new service of the application writes this row, and the

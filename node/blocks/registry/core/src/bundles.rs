@@ -1,8 +1,8 @@
-//! Bundles of the HTTP ingress, and their deployed revisions. The registry stores the files, but
-//! does not read them.
+//! Stores the bundles of the HTTP ingress, and which of their revisions are deployed. As in Apigee,
+//! a *bundle* is the files of one API proxy or shared flow. The registry does not interpret them.
 //!
-//! Only nodes call these endpoints. Files are large rows, so only replicas of the registry have
-//! them. An ingress fetches the files of deployed revisions.
+//! Only nodes call these endpoints. Unlike other rows, the contents of files are kept only by the
+//! replicas of the registry. An ingress fetches those of deployed revisions.
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -82,6 +82,10 @@ fn revision_key((kind, name): BundleName<'_>, revision: &str) -> RowKey<BundleRe
     RowKey::new(RegistryTable::BundleRevision, &[kind, name, revision])
 }
 
+fn revisions_prefix((kind, name): BundleName<'_>) -> RowKey<BundleRevision> {
+    RowKey::new(RegistryTable::BundleRevision, &[kind, name])
+}
+
 fn file_key((kind, name): BundleName<'_>, revision: &str, path: &str) -> RowKey<BundleFile> {
     RowKey::new(RegistryTable::BundleFile, &[kind, name, revision, path])
 }
@@ -120,10 +124,7 @@ fn bundle_from_path<'a>(call: &'a Call<'_>, index: usize) -> Result<BundleName<'
 /// are not deployed.
 fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let bundle = bundle_from_path(call, 1)?;
-    let existing = draft.scan_with_keys(&RowKey::<BundleRevision>::new(
-        RegistryTable::BundleRevision,
-        &[bundle.0, bundle.1],
-    ))?;
+    let existing = draft.scan_with_keys(&revisions_prefix(bundle))?;
     let all = RowKey::<BundleRevision>::new(RegistryTable::BundleRevision, &[]);
     if existing.is_empty() && draft.scan_with_keys(&all)?.len() >= MAX_TOTAL_REVISIONS {
         return Err(refuse(
@@ -162,6 +163,7 @@ fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// Adds or replaces a file of a revision. Its path is in the query.
 fn put_file(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let bundle = bundle_from_path(call, 1)?;
+    let (kind, name) = bundle;
     let revision = call.parameter(3);
     let path = call.request.query("path").unwrap_or_default();
     let content = call.request.body.clone();
@@ -179,7 +181,7 @@ fn put_file(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
     let files = draft.scan_with_keys(&RowKey::<BundleFile>::new(
         RegistryTable::BundleFile,
-        &[bundle.0, bundle.1, revision],
+        &[kind, name, revision],
     ))?;
     let others = files
         .iter()
@@ -199,10 +201,7 @@ fn put_file(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     };
     draft.put(&file_key(bundle, revision, path), &file);
     draft.put_bytes(
-        &RowKey::new(
-            RegistryTable::BundleContent,
-            &[bundle.0, bundle.1, revision, path],
-        ),
+        &RowKey::new(RegistryTable::BundleContent, &[kind, name, revision, path]),
         content,
     );
     Ok(HandlerResponse::json(&file))
@@ -234,8 +233,9 @@ fn remove_revision(
     draft.get(&key)?;
 
     draft.delete(&key);
+    let (kind, name) = bundle;
     for table in [RegistryTable::BundleFile, RegistryTable::BundleContent] {
-        draft.delete_prefix(&RowKey::<()>::new(table, &[bundle.0, bundle.1, revision]));
+        draft.delete_prefix(&RowKey::<()>::new(table, &[kind, name, revision]));
     }
     Ok(())
 }
@@ -243,10 +243,7 @@ fn remove_revision(
 /// Deletes all revisions of a bundle.
 fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let bundle = bundle_from_path(call, 1)?;
-    let existing = draft.scan_with_keys(&RowKey::<BundleRevision>::new(
-        RegistryTable::BundleRevision,
-        &[bundle.0, bundle.1],
-    ))?;
+    let existing = draft.scan_with_keys(&revisions_prefix(bundle))?;
     if existing.is_empty() {
         return Err(refuse(StatusCode::NOT_FOUND, "there is no such bundle"));
     }

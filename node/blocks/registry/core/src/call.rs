@@ -38,12 +38,13 @@ impl Call<'_> {
 pub enum RunsAt {
     /// The node that took the request: the handler only reads.
     AnyNode,
-    /// The leader of the registry's group, which has the latest rows and the leases.
+    /// The leader of the registry's group, which has the latest rows and the leases of service
+    /// instances.
     Leader,
 }
 
 /// The handler of a route. It runs again if its commit is refused, so it must read and write only
-/// through the draft.
+/// through the draft, which records its reads and buffers its writes.
 pub type RouteHandler = fn(&Call<'_>, &mut Draft<'_>) -> Handled;
 
 /// A method of an endpoint.

@@ -1,5 +1,5 @@
-//! The calling account and the services that it may see. Authorization determines both before a
-//! handler runs.
+//! The account that calls the registry, and the services that it may see. Authorization determines
+//! both before a handler runs.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,8 @@ pub struct CallerAccess {
     /// The services that its roles may create or update.
     pub(crate) changeable: ServiceGrant,
     /// The only domain that the caller may use, even with an account: the namespace of an app that
-    /// calls through its sidecar, or the engine whose port a client uses.
+    /// calls through its sidecar, or the engine (a tenant space) whose dedicated port a client
+    /// uses.
     pub(crate) namespace: Option<String>,
 }
 
@@ -65,10 +66,13 @@ impl CallerAccess {
 
     /// Resolves a domain name for this caller: `default` means its namespace, if it has one.
     pub(crate) fn resolve_domain<'a>(&'a self, name: &'a str) -> &'a str {
-        self.namespace
-            .as_deref()
-            .filter(|_| name == "default")
-            .unwrap_or(name)
+        if name == "default"
+            && let Some(namespace) = &self.namespace
+        {
+            namespace
+        } else {
+            name
+        }
     }
 
     /// Refuses a domain that the caller may not use with error 403205.

@@ -5,6 +5,9 @@
 //! [`crate::applications`] and [`crate::contract`]. A service's methods come from its contracts,
 //! from a running instance (`methods`), or from what Dubbo publishes in Nacos (`dubbo`). Signatures
 //! of requests are checked only if [`crate::accounts`] are on.
+//!
+//! `lists`, `detail` and `instances` have the handlers, which work on `entries`. `query` reads
+//! their parameters, and `response`, `error`, `metadata` and `xml` shape their output.
 
 mod detail;
 mod dubbo;

@@ -1,5 +1,5 @@
-//! The view of the cluster that the engine API reports. The node keeps it up to date in the
-//! settings.
+//! The view of the cluster that the engine API (that of Huawei's CSE, see `engines`) reports. The
+//! node keeps it up to date in the registry's settings.
 
 /// The cluster as this node sees it. The default is that of a registry in memory, without nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -10,7 +10,7 @@ pub struct EngineCluster {
     pub registry_url: String,
     /// Where clients reach the configuration API.
     pub kie_url: String,
-    /// Every node that gossip knows, also those that are not alive.
+    /// Every node that gossip knows, including those that are not alive.
     pub nodes: Vec<EngineNode>,
     /// Whether the registry's group has a leader, so that clients can register.
     pub writable: bool,

@@ -7,6 +7,11 @@
 //!
 //! A service may have no contract, or a poor one. So a node also queries an instance
 //! ([`LearnedContract`]).
+//!
+//! `derive` chooses the format: `operations`, `parameters` and `java_types` read Swagger and
+//! OpenAPI, and `dubbo` reads Dubbo, all through `reader`. `methods` and `rows` are the stored
+//! result. `learned`, `documents` and `spring` read a running instance, and `names` merges both
+//! sources. `chassis` rewrites a contract for Java Chassis.
 
 mod chassis;
 mod derive;

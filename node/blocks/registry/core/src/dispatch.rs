@@ -1,7 +1,9 @@
-//! Finds the handler of a request, checks the caller's permission, and runs the handler.
+//! Finds the handler of a registry request, checks the caller's permission, and runs the handler.
 //!
 //! Only this module knows all APIs. Each API has its own table of routes, and its handlers know
-//! only [`Call`].
+//! only [`Call`]. The APIs are ServiceComb's registry (`v4`) and configuration (`kie`), `nacos`,
+//! Huawei's `engines`, Alibaba's `catalogue`, and the internal endpoints of nodes. A *tenant* is a
+//! domain and a project.
 
 use callboard_machine::limits::MAX_COMMAND_BYTES;
 use callboard_util::work::{OverBudget, WorkBudget};
@@ -152,7 +154,8 @@ pub fn handle(
     let result = reserve_body_memory(request, draft).and_then(|()| admit(request, settings, draft));
     let result = result.and_then(|(call, handler)| names::run_guarded(&call, handler, draft));
 
-    // A handler that ran out of budget may have continued without a row or a document.
+    // A handler that ran out of budget may have continued without a row or a document, so its
+    // result cannot be trusted.
     draft
         .budget()
         .check()
@@ -252,7 +255,8 @@ pub fn admit<'a>(
         )));
     };
 
-    // Otherwise the header would be ignored, and the request would use the default domain.
+    // Refuse a domain that is not UTF-8. Otherwise the header would be ignored, and the request
+    // would use the default domain.
     if ["x-domain-name", "x-tenant-name"]
         .iter()
         .any(|name| request.has_non_utf8_header(name))
@@ -297,10 +301,12 @@ pub fn refusal(request: &RegistryRequest, code: ErrorCode, detail: &str) -> Hand
     }
 
     let is_kie = request.path.first().is_some_and(|root| root == "v1");
-    let failure = match is_kie {
-        true if code == ErrorCode::InvalidParameters => KieError::invalid(detail).into(),
-        true => KieError::new(KieErrorCode::Internal, detail).into(),
-        false => RegistryError::new(code, detail).into(),
+    let failure = if !is_kie {
+        RegistryError::new(code, detail).into()
+    } else if code == ErrorCode::InvalidParameters {
+        KieError::invalid(detail).into()
+    } else {
+        KieError::new(KieErrorCode::Internal, detail).into()
     };
     let failure = if engines::has_path(request) {
         engines::error::convert_failure(failure)

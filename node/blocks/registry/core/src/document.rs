@@ -1,8 +1,9 @@
-//! Parses user input within limits: request bodies, and contracts and governance
-//! policies in JSON or YAML.
+//! Parses user input within limits: request bodies, and contracts and governance policies in JSON
+//! or YAML.
 //!
-//! Each becomes one JSON value. The limits apply while the text is read. Each use of a YAML alias
-//! counts as much as the text that it stands for.
+//! Each becomes one JSON value. The limits apply while the text is read, so a hostile document
+//! cannot exhaust memory first. Each use of a YAML alias counts as much as the text that it stands
+//! for. The request's `WorkBudget` is charged for memory, and for CPU work in *steps*.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -122,6 +123,7 @@ pub fn reserve_for_body(body: &[u8], budget: &WorkBudget) -> Result<WorkMemory, 
     let length = body.len() as u64;
     budget.spend(length * TREE_STEPS)?;
 
+    // If the body is not a JSON list or object, assume the worst case for its length.
     let shape = JsonShape::measure(body)
         .ok()
         .filter(|shape| shape.values > 1);
@@ -192,10 +194,8 @@ impl DocumentLimits {
     /// Accounts for `bytes` more of the tree, and charges the budget once a chunk has accumulated.
     fn grow<E: Error>(&self, bytes: usize) -> Result<(), E> {
         self.unpaid.set(self.unpaid.get() + bytes);
-        if let Some(budget) = self
-            .budget
-            .as_ref()
-            .filter(|_| self.unpaid.get() >= RESERVATION_BYTES)
+        if let Some(budget) = &self.budget
+            && self.unpaid.get() >= RESERVATION_BYTES
         {
             let bytes = self.unpaid.take() as u64;
             budget.spend(bytes * TREE_STEPS).map_err(E::custom)?;

@@ -1,4 +1,4 @@
-//! The reads and writes of one request.
+//! The reads and writes of one registry request, under optimistic concurrency control.
 //!
 //! A handler works on a draft as if no other request were running. `Draft::get` remembers the
 //! revision that it saw. If that has changed, the commit is refused, and the handler runs again on
@@ -52,6 +52,7 @@ pub struct Draft<'a> {
     seed: u64,
     generated_ids: u64,
     checks: BTreeMap<Bytes, RowCheck>,
+    /// The latest value that this draft has given each key. `None`: it is deleted.
     written: BTreeMap<Bytes, Option<Bytes>>,
     deleted_prefixes: Vec<Bytes>,
     writes: Vec<RowWrite>,

@@ -5,6 +5,9 @@
 //! domain `NAME`. All engines share the nodes of the cluster, so none has a size or a version of
 //! its own that could be changed. Engine `default` always exists. Clients can use a domain that has
 //! no engine; it is then not listed here. Each other engine has a port of its own ([`ports`]).
+//!
+//! `manage` creates and deletes engines, `jobs` records that, `view` and `offers` serve the reads,
+//! and `rows` has the stored form.
 
 pub mod error;
 mod jobs;

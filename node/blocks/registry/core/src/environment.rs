@@ -1,13 +1,14 @@
-//! The environment file of the HTTP ingress. It may have private keys and other secrets.
+//! Stores the environment file of the HTTP ingress, which may have private keys and other secrets.
 //!
-//! So its text is a large row: only replicas have it, and an ingress fetches it. All other nodes
-//! have its digest. The large row begins with a random salt, so the digest does not help to guess a
-//! weak secret.
+//! Its text is therefore a *large row*: only replicas have it, and an ingress fetches it. All other
+//! nodes have its digest. The large row begins with a random salt, so the digest does not help to
+//! guess a weak secret.
 //!
-//! The products, apps and keys of the ingress are a second document in the same tables.
+//! The API products, apps and keys of the ingress are a second document in the same tables.
 //!
-//! A backup without a key has neither document. So the same commit stores an excerpt without
-//! secrets as a small row. It has what a proxy must not run without: the flow hooks.
+//! An unencrypted backup has neither document. So the same commit stores an *excerpt* without
+//! secrets as an ordinary row. It has what a proxy must not run without: the flow hooks, which
+//! attach shared flows to every proxy.
 
 use bytes::Bytes;
 use http::StatusCode;

@@ -1,4 +1,5 @@
-//! The errors of the registry API: `{"errorCode":"400012","errorMessage":"...","detail":"..."}`.
+//! The errors of the registry API, with the codes and texts of the original registry, ServiceComb's
+//! Service Center: `{"errorCode":"400012","errorMessage":"...","detail":"..."}`.
 
 use callboard_util::work::OverBudget;
 use http::StatusCode;
@@ -179,7 +180,7 @@ impl RegistryError {
         HandlerResponse::json_with(status, &self.body())
     }
 
-    /// The error as JSON, also for lists of results.
+    /// Returns the JSON form of the error, for a response or for one item of a batch response.
     pub fn body(&self) -> ErrorBody<'_> {
         let code = (self.code as u32).to_string();
         ErrorBody {

@@ -1,5 +1,5 @@
-//! Reads the JSON of clients as the original registry does: names of fields in any case, `null` as
-//! absent, unknown fields ignored.
+//! Reads the JSON of clients as ServiceComb's Service Center does: names of fields in any case,
+//! `null` as absent, unknown fields ignored.
 
 use serde::Deserializer;
 use serde::de::value::{MapDeserializer, SeqDeserializer};

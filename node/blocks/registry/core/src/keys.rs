@@ -64,7 +64,8 @@ pub enum RegistryTable {
     DubboService = 51,
     /// The part of an `IngressEnvironmentContent` row that every backup includes. Key: environment.
     ///
-    /// It guards proxies, so its number is lower than theirs: a restore stores it first.
+    /// Proxies must not run without it, so its number is lower than those of the bundle tables: a
+    /// restore stores it first.
     IngressEnvironmentExcerpt = 59,
     /// The bundles of the HTTP ingress. Key: kind, name, revision.
     BundleRevision = 60,
@@ -80,7 +81,7 @@ pub enum RegistryTable {
     Restore = 70,
     /// The apps that own each name. Key: namespace, kind, name.
     NameOwner = 80,
-    /// The apps that have run while names had owners. A row is rewritten whenever its app uses more
+    /// The apps that have run with `--name-owners`. A row is rewritten whenever its app uses more
     /// of a limit. Key: namespace, app id.
     KnownApp = 81,
     /// The text of each contract. Key: digest.
@@ -139,7 +140,10 @@ pub fn is_secret(key: &[u8]) -> bool {
     SECRET_TABLES.iter().any(|table| table.contains(key))
 }
 
+/// Terminates each part of a key.
 const END: u8 = 0;
+/// Within a part, the bytes 0 and 1 become this byte and their value plus one, which keeps the
+/// order.
 const ESCAPE: u8 = 1;
 
 /// The key of a row that holds a `T`.
@@ -161,8 +165,10 @@ impl<T> RowKey<T> {
             for byte in part.bytes() {
                 if byte <= ESCAPE {
                     key.put_u8(ESCAPE);
+                    key.put_u8(byte + 1);
+                } else {
+                    key.put_u8(byte);
                 }
-                key.put_u8(if byte <= ESCAPE { byte + 1 } else { byte });
             }
             key.put_u8(END);
         }
@@ -210,7 +216,7 @@ pub(crate) fn decode_parts(key: &[u8]) -> Vec<String> {
 }
 
 /// Returns the prefix by which rows are counted: the table and the first two parts. In most tables
-/// these parts are the tenant.
+/// these parts are the tenant. A key with no further part is counted by its table alone.
 pub(crate) fn count_prefix(key: &[u8]) -> &[u8] {
     let mut ends = key
         .iter()

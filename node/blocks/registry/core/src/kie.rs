@@ -5,6 +5,10 @@
 //! send the count that they know as `revision`, and get 304 as long as it is the same. A governance
 //! policy is a value, too, because clients read their policies from there.
 //!
+//! `values`, `policies` and `files` have the handlers, which check with `input`, filter with
+//! `query`, and write through `edit`. `poll` serves long polls, `track` records who has polled, and
+//! `overview` lists values for operators.
+//!
 //! # Storage layout
 //!
 //! | row | on | holds |

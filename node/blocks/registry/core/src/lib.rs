@@ -1,4 +1,4 @@
-//! The request handlers of the service registry. Pure: no clock, no task, no I/O, no randomness.
+//! The request handlers of the service registry. They use no clock, task, I/O or randomness.
 //!
 //! A request comes in as a [`RegistryRequest`], with the time and a random seed in it. Its handler
 //! reads and writes rows through a [`Draft`], as if it were alone, and returns a response
@@ -40,7 +40,7 @@
 //! - With `--name-owners`, an app uses only names that it owns, and sees only its namespace of the
 //!   registry (`names`, called from `node/src/boot/wiring/type_claims.rs`,
 //!   `node/blocks/pubsub/server/src/group_claims.rs` and `dispatch.rs`).
-//! - The port of an engine leads only to that engine, also after a client has discovered the nodes
+//! - The port of an engine leads only to that engine, even after a client has discovered the nodes
 //!   (`engines/ports.rs`, opened by `node/src/boot/engine_ports.rs`).
 //! - With accounts, no handler of the registry runs before the caller's permission is checked
 //!   (`accounts/access.rs`, `authorize`, called from `dispatch.rs`).

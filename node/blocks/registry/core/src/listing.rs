@@ -2,7 +2,7 @@
 //! page.
 //!
 //! Rows are in the order of domain, project, environment, application, name and version of their
-//! service. So a page can begin at any row, also at one that has been deleted meanwhile.
+//! service. So a page can begin at any row, even at one that has been deleted meanwhile.
 
 use std::collections::BTreeMap;
 
@@ -165,6 +165,7 @@ impl RegistryListing {
     pub fn services(&self, store: &RowStore) -> Result<ListingPage<ServiceOverview>, Failure> {
         let draft = Draft::new(store, &|_| None, 0);
         self.page(store, |service, after, _| {
+            // A service has only one row, and this one's was on the previous page.
             if after.is_some() {
                 return Ok(Vec::new());
             }
@@ -178,7 +179,9 @@ impl RegistryListing {
             let mut up = 0;
             for text in draft.scan_raw(&instances) {
                 count += 1;
-                up += usize::from(read::<InstanceStatusField>(text)?.status == "UP");
+                if read::<InstanceStatusField>(text)?.status == "UP" {
+                    up += 1;
+                }
             }
 
             let overview = ServiceOverview {
@@ -325,9 +328,12 @@ impl RegistryListing {
                 continue;
             }
 
-            let after = cursor
-                .filter(|_| row.key() == first.bytes())
-                .map(|parts| parts[NAME_PARTS]);
+            let is_cursor_service = row.key() == first.bytes();
+            let after = if is_cursor_service {
+                cursor.map(|parts| parts[NAME_PARTS])
+            } else {
+                None
+            };
             let rows = service_rows(&service, after, self.limit - page.rows.len())?;
             let last = rows.last().map(|(id, _)| id.clone());
             page.rows.extend(rows.into_iter().map(|(_, row)| row));

@@ -1,4 +1,7 @@
-//! The login results and lockouts that the leader and the account handlers exchange.
+//! The login results and lockouts that the registry's leader and the account handlers exchange.
+//!
+//! Handlers keep no state. So they report each password check to the leader, which counts failures
+//! in `accounts::guard`, and get the lockouts with the next request.
 
 /// The effect of a request on the count of wrong passwords. A key is the name of the account, `::`,
 /// and the address of the client.

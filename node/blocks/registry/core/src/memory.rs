@@ -117,10 +117,9 @@ impl MemoryRegistry {
     }
 
     fn commit(&mut self, transaction: Transaction) -> Vec<RowChange> {
-        transaction
-            .renewed
-            .iter()
-            .for_each(|key| self.leases.renew(key, self.now));
+        for key in &transaction.renewed {
+            self.leases.renew(key, self.now);
+        }
         if transaction.writes.is_empty() {
             return Vec::new();
         }
@@ -139,9 +138,9 @@ impl MemoryRegistry {
         );
 
         let changes = self.store.apply(self.log_index, &command.writes);
-        changes
-            .iter()
-            .for_each(|change| self.leases.apply_change(change, self.now));
+        for change in &changes {
+            self.leases.apply_change(change, self.now);
+        }
         changes
     }
 }

@@ -1,5 +1,5 @@
-//! Services, instances and their parts, as the API shows them and as rows hold them. Empty fields
-//! are left out.
+//! Services, instances and their parts, as ServiceComb's registry API shows them and as rows hold
+//! them. Empty fields are left out.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +20,7 @@ pub const RESERVED_PROPERTY_PREFIX: &str = "callboard.";
 /// The instance property that names the Nacos connection that last registered it.
 pub const CONNECTION: &str = "callboard.connection";
 
+// Declares structs whose fields are public, optional, in camel case, and omitted when empty.
 macro_rules! model {
     ($($(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* })*) => {$(
         $(#[$doc])*

@@ -1,6 +1,6 @@
 //! The client protocol of Nacos 2 and 3, on the rows of [`v4`](crate::v4) and [`kie`](crate::kie).
 //!
-//! A client sends messages of JSON. Each becomes a [`RegistryRequest`](crate::RegistryRequest), so
+//! A client sends JSON messages. Each becomes a [`RegistryRequest`](crate::RegistryRequest), so
 //! it gets the permissions, budgets and quotas of every other request. The node keeps what belongs
 //! to a connection.
 //!

@@ -1,5 +1,5 @@
 //! Decides which app owns an actor type, a consumer group or the name of a service
-//! (`--name-owners`).
+//! (`--name-owners`), so that no app can take the calls or events that are meant for another.
 //!
 //! All three kinds have one rule. Within a namespace, a name belongs to the first of these:
 //!

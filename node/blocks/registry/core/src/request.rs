@@ -1,4 +1,5 @@
-//! A request, with everything in it that its handler may depend on besides the rows.
+//! A request to the registry, with everything in it that its handler may depend on besides the
+//! rows.
 
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, HeaderValue, USER_AGENT};
@@ -9,12 +10,14 @@ use crate::login::LoginLock;
 
 /// The headers by which a request names its domain.
 pub(crate) const DOMAIN_HEADERS: [&str; 2] = ["x-domain-name", "x-tenant-name"];
-/// The header that the node adds at the port of an engine. It only takes rights away, so a client
-/// gains nothing by sending it.
+/// The header that the node adds at the dedicated port of an engine (a tenant space). It only takes
+/// rights away, so a client gains nothing by sending it.
 pub(crate) const ENGINE_PORT: HeaderName = HeaderName::from_static("callboard-engine-port");
 
-/// The first path segment of a request that a node builds from a Nacos message. No path of a URL
-/// begins with an empty segment and has more, so no client can name another connection.
+/// The first path segment of a request that a node builds from a Nacos message.
+///
+/// Leading slashes are trimmed from a URL, so no HTTP client can reach these paths and pose as a
+/// Nacos connection.
 pub(crate) const NACOS_CALL: &str = "";
 
 /// The headers that handlers read. Others are not passed to the node that runs the request.
@@ -56,8 +59,8 @@ pub struct RegistryRequest {
     /// Whether the request comes from a node of the cluster rather than a client, and so needs no
     /// account.
     pub is_internal: bool,
-    /// The app that calls through its sidecar. It is `None` for other clients, or if names have no
-    /// owners.
+    /// The app that calls through its sidecar. It is `None` for other clients, or without
+    /// `--name-owners`.
     pub app: Option<SidecarCaller>,
     /// Seconds since the Unix epoch, by the clock of the node that took the request.
     pub now: i64,

@@ -1,4 +1,4 @@
-//! The responses and failures of handlers.
+//! The responses and failures of the registry's handlers.
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
@@ -89,6 +89,7 @@ pub(crate) fn write_list(body: &mut Vec<u8>, name: &str, items: &[&[u8]]) {
     if !body.ends_with(b"{") {
         body.push(b',');
     }
+    // The 5 bytes are for two quotes, the colon and the brackets.
     body.reserve(name.len() + 5 + items.iter().map(|item| item.len() + 1).sum::<usize>());
     body.extend([b"\"", name.as_bytes(), b"\":"].concat());
     for (index, item) in items.iter().enumerate() {
@@ -106,7 +107,8 @@ pub type Handled = Result<HandlerResponse, Failure>;
 pub enum Failure {
     /// The request is refused with this response. The errors of all APIs convert into it.
     Response(Box<HandlerResponse>),
-    /// These large rows are not on this node: fetch them, then run the handler again.
+    /// These large rows, which only replicas keep, are not on this node: fetch them, then run the
+    /// handler again.
     NeedsRows(Vec<Bytes>),
     /// A stored row cannot be read.
     Corrupt(String),

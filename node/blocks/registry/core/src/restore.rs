@@ -1,8 +1,8 @@
-//! Stores the rows of a backup, and tracks the progress of a restore. Only a node can send these
-//! requests.
+//! Stores the rows of a backup, and tracks the progress of a restore in the *mark* (see
+//! `restore_mark`). Only a node can send these requests.
 //!
-//! Clients wait meanwhile, but nodes do not. So a row is stored only after those that it points to
-//! ([`is_stored_first`]), and some rows are not stored as they are:
+//! Clients are refused meanwhile, but nodes keep reading the rows. So a row is stored only after
+//! those that it points to ([`is_stored_first`]), and some rows are not stored as they are:
 //!
 //! - Nodes register themselves and their apps. Such instances in a backup belong to nodes of
 //!   another cluster.
@@ -196,11 +196,10 @@ fn put_rows(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
     let mut body = call.request.body.clone();
     while !body.is_empty() {
-        let row = take_part(&mut body)
-            .filter(|key| !key.is_empty())
-            .zip(take_part(&mut body));
-        let (key, value) =
-            row.ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "a row is incomplete"))?;
+        let key = take_part(&mut body).filter(|key| !key.is_empty());
+        let (Some(key), Some(value)) = (key, take_part(&mut body)) else {
+            return Err(refuse(StatusCode::BAD_REQUEST, "a row is incomplete"));
+        };
 
         if is_mark(&key) {
             let open = OpenRestore {
@@ -261,7 +260,7 @@ fn put_row(
     if is_in(RegistryTable::ConfigurationChange) {
         return count_restored(call, part(0), draft);
     }
-    // Skip Nacos instances: their connection has ended, or has since registered them in another
+    // Skip Nacos instances: their connection has ended, or has since registered them in a different
     // state.
     if is_in(RegistryTable::Instance)
         && read::<MicroServiceInstance>(&value)?

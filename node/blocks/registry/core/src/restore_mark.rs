@@ -6,13 +6,16 @@
 //!               '-----------'-----> Abandoning -> Close
 //! ```
 //!
+//! A *run* is one attempt at a restore, by one `callboard restore` command. A *hold* keeps clients
+//! away from the data that is being restored.
+//!
 //! The partitions get their hold after `Begin`, and lose it before `Close`. So the mark is open as
 //! long as any data is held, and no row is loaded after any data is served again. A command that
 //! repeats the same plan takes the restore over under a higher run. It need not wait for the
 //! earlier command, whose requests are refused from then on.
 //!
-//! A recovery may lose rows that a run has sent. So it ends the run, and the next one sends all
-//! rows again.
+//! A *recovery*, which rebuilds the cluster after the loss of a majority and raises its generation,
+//! may lose rows that a run has sent. So it ends the run, and the next one sends all rows again.
 //!
 //! The mark is in backups, too. If a restore was loading at the moment of a backup, the backup has
 //! only a part of its rows. The restore of that backup then ends with the same restore open.
@@ -234,7 +237,12 @@ impl RestoreMark {
             }),
             MarkChange::Of(run, step) => {
                 self.check_run(run, generation)?;
-                Ok(match self.successor().filter(|_| step == RunStep::Close) {
+                let successor = if step == RunStep::Close {
+                    self.successor()
+                } else {
+                    None
+                };
+                Ok(match successor {
                     Some(next) => Self {
                         run: next_run,
                         open: Some(OpenRestore {
@@ -408,7 +416,10 @@ impl RestoreRequest {
     /// The cluster has data that the restore may not replace.
     pub fn check_data(&self, data: Option<&str>) -> Result<(), RestoreRefusal> {
         let obstacle = data.filter(|_| self.plan.is_whole() && !self.overwrite);
-        obstacle.map_or(Ok(()), |data| Err(RestoreRefusal::HasData(data.to_owned())))
+        match obstacle {
+            Some(data) => Err(RestoreRefusal::HasData(data.to_owned())),
+            None => Ok(()),
+        }
     }
 }
 
@@ -467,23 +478,21 @@ impl std::fmt::Display for RestorePlan {
         }
 
         for (flag, names) in [("--type", &self.types), ("--id", &self.ids)] {
-            names
-                .iter()
-                .take(MAX_LISTED)
-                .try_for_each(|name| write!(f, " {flag} {}", name.escape_debug()))?;
+            for name in names.iter().take(MAX_LISTED) {
+                write!(f, " {flag} {}", name.escape_debug())?;
+            }
             if names.len() > MAX_LISTED {
                 write!(f, " and {} more", names.len() - MAX_LISTED)?;
             }
         }
 
-        let flags = [
-            (" --without-reminders", self.without_reminders),
-            (" --without-topics", self.without_topics),
-        ];
-        flags
-            .into_iter()
-            .filter(|(_, is_set)| *is_set)
-            .try_for_each(|(flag, _)| f.write_str(flag))
+        if self.without_reminders {
+            f.write_str(" --without-reminders")?;
+        }
+        if self.without_topics {
+            f.write_str(" --without-topics")?;
+        }
+        Ok(())
     }
 }
 

@@ -1,4 +1,4 @@
-//! The settings that handlers read in addition to the request and the rows.
+//! The settings that the registry's handlers read in addition to the request and the rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -16,10 +16,11 @@ pub struct RegistrySettings {
     pub quotas: RegistryQuotas,
     /// Whether the contracts of services in production may be changed.
     pub schemas_editable: bool,
-    /// Whether the catalogue shows types and paths as in the SAE's manual: a list with one text,
-    /// which is a JSON list.
+    /// Whether the catalogue shows types and paths as in the manual of Alibaba's SAE: a list with
+    /// one text, which is a JSON list.
     pub methods_double_encoded: bool,
-    /// Cluster id and recovery generation. They make the revisions of two histories different.
+    /// The cluster id and the recovery generation. They keep a client from confusing equal
+    /// revisions of two clusters, or from before and after a recovery.
     pub history: String,
     /// When the cluster was last recovered after it had lost a majority, in microseconds
     /// since 1970, or 0 if it never was.

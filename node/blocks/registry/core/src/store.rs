@@ -1,10 +1,11 @@
 //! The rows of the registry in memory, as every node has them.
 //!
 //! A row is a JSON text, in the form in which the API shows it: lists of rows become responses
-//! without being parsed. Large rows are left out ([`keys::is_large`]).
+//! without being parsed. Large rows, such as the texts of contracts, stay on the disks of the
+//! replicas ([`keys::is_large`]).
 //!
-//! Changes may arrive twice, or older than a row that was copied meanwhile; a change never replaces
-//! a newer row.
+//! A change may arrive twice, or after a full copy has brought a newer row. So a change never
+//! replaces a newer row.
 
 mod row;
 
@@ -168,11 +169,9 @@ impl RowStore {
                 RowWrite::DeleteBelow { prefix } => {
                     let deleted_keys: Vec<Box<[u8]>> =
                         self.scan(prefix).map(|row| row.key().into()).collect();
-                    changes.extend(
-                        deleted_keys
-                            .iter()
-                            .filter_map(|key| self.delete(index, key)),
-                    );
+                    for key in &deleted_keys {
+                        changes.extend(self.delete(index, key));
+                    }
                 }
             }
         }
@@ -257,10 +256,11 @@ impl RowStore {
             .filter(is_stale)
             .map(Box::from)
             .collect();
-        let mut changes: Vec<_> = stale_keys
-            .iter()
-            .filter_map(|key| self.delete(index, key))
-            .collect();
+
+        let mut changes = Vec::new();
+        for key in &stale_keys {
+            changes.extend(self.delete(index, key));
+        }
 
         for row in rows {
             if self.get(row.key()) != Some(&row) {

@@ -1,4 +1,4 @@
-//! The owner of rows: a domain, and a project in it.
+//! The tenant to which rows of the registry belong: a domain, and a project in it.
 
 use serde::{Deserialize, Serialize};
 

@@ -21,8 +21,8 @@ pub struct TokenClaims {
     /// The account's id. A later account with the same name has a different id, so this token is
     /// not valid for it.
     pub id: String,
-    /// The stamp that the account had at the login. The token is valid only while the account has
-    /// it.
+    /// The account's token stamp at the login. A change of the password replaces that stamp, and so
+    /// revokes the token.
     #[serde(default)]
     pub stamp: String,
 }

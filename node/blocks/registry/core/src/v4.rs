@@ -1,4 +1,12 @@
 //! The registry API of ServiceComb, version 4, below `/v4/{project}/registry` and `/registry/v3`.
+//!
+//! - Registration: `services`, `instances`, `tags`, `rules`, `schemas` with their `contracts`, and
+//!   `removal`. `sidecar` registers a node's app, and `center` the registry itself.
+//! - Lookups: `discovery`, `batch_find`, `existence`, `watch`, and `callable` for calls by name.
+//!   They use `lookup`, `version_rule` and `access`, and record `dependencies`.
+//! - Expiry: `leases` and `probes` for instances, `idle_versions` for services.
+//! - Reports: `govern`, `statistics` and `admin`.
+//! - Shared: `routes`, `input`, `validate`, and the keys in `rows`.
 
 mod access;
 mod admin;

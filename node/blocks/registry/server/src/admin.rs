@@ -1,4 +1,5 @@
-//! The registry's handlers of the cluster API.
+//! The registry's handlers of the cluster API, for operators: `kie` manages configuration values,
+//! and `services` lists what is registered.
 
 pub mod kie;
 pub mod services;

@@ -115,19 +115,19 @@ impl RequestCommitter {
                 continue;
             }
 
-            let (response, transaction) =
-                self.record_side_effects(&request, self.runner.finish(&request, drafted).await);
+            let drafted = self.runner.finish(&request, drafted).await;
+            let (response, transaction) = self.record_side_effects(&request, drafted);
             if transaction.writes.is_empty() {
                 let response = self.polls.complete(&request, response);
-                // The caller's node waits until it has the rows of this response. A heartbeat has
-                // changed none.
+                // The caller's node waits until its rows have reached `revision`. A `PUT` without
+                // writes, such as a heartbeat, need not wait.
                 let revision = if request.verb == Some(Verb::Put) {
                     0
                 } else {
                     replica.applied_index()
                 };
-                // The first run may have been committed meanwhile. Then the repeated request gets
-                // the first response.
+                // If this is a retry, the first attempt may have been committed meanwhile. Its
+                // response then takes precedence.
                 return Ok(original_response().unwrap_or(LeaderResponse { response, revision }));
             }
 
@@ -142,11 +142,10 @@ impl RequestCommitter {
             }
 
             let response = encode_response(&response).encode_to_vec().into();
-            match replica
+            let proposed = replica
                 .propose(registry_command(id, transaction, response))
-                .await
-                .map_err(not_leading)?
-            {
+                .await;
+            match proposed.map_err(not_leading)? {
                 RegistryResponse::Done { revision, response } => {
                     return Ok(committed_response(revision, &response));
                 }

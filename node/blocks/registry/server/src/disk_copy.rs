@@ -18,7 +18,8 @@ use callboard_util::Instant;
 
 use crate::rows::LocalRows;
 
-/// The delay after a failed attempt to write all rows. Each attempt blocks updates.
+/// The delay after a failed attempt to write all rows. It is long because each attempt blocks
+/// updates of the rows.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The on-disk copy of the rows, and the changes that are still to be written to it.
@@ -106,12 +107,10 @@ impl DiskCopy {
         let saving = spawn_blocking(move || {
             let first_row_from =
                 |key: &[u8]| rows.read().scan_from(b"", key).next().map(to_registry_row);
-            old_copy.replace(
-                std::iter::successors(first_row_from(b""), |row| {
-                    first_row_from(&keyspace::after(&row.key))
-                }),
-                index,
-            )
+            let all_rows = std::iter::successors(first_row_from(b""), |row| {
+                first_row_from(&keyspace::after(&row.key))
+            });
+            old_copy.replace(all_rows, index)
         });
         self.copy = saving.await.map_err(|_| Error::Stopped)??;
         Ok(())

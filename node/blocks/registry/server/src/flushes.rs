@@ -1,9 +1,9 @@
 //! Flushes the first rows of a node to its disk early.
 //!
 //! After a restart, a node reads its rows from its disk, and serves discovery without other nodes.
-//! But the store is flushed only once a minute, and after a crash the log counts only as far as a
-//! majority confirms it. So a node that crashes in its first minute would have no rows. During this
-//! time it flushes the store more often.
+//! But the store is flushed only once a minute, and after a crash the log is applied again only as
+//! far as a majority confirms it, which needs other nodes. So a node that crashes in its first
+//! minute would have no rows. During this time it flushes the store more often.
 
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use crate::rows::LocalRows;
 
 /// The delay before the first flush. It doubles with each further one.
 const INITIAL_DELAY: Duration = Duration::from_secs(1);
+/// The number of early flushes. Their delays add up to about a minute.
 const FLUSHES: u32 = 6;
 
 /// Flushes after each of the first changes of the rows, with growing delays.

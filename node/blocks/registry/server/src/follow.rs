@@ -1,4 +1,4 @@
-//! Keeps the rows of this node up to date.
+//! Keeps this node's in-memory rows of the registry up to date.
 //!
 //! A node follows its own replica of the registry's group, or that of another node. It gets the
 //! commands after its position in the log, as long as they are kept (`callboard_raft`,
@@ -223,20 +223,18 @@ impl RowFollower {
                 position.index = upto;
             }
             RegistryUpdate::Copy { index, rows, next } => {
-                let from = position.copy_from.take().unwrap_or_else(|| {
-                    position.index = index;
-                    Bytes::new()
-                });
+                let from = match position.copy_from.take() {
+                    Some(from) => from,
+                    // This is the first chunk. After the copy, the log is followed from its index.
+                    None => {
+                        position.index = index;
+                        Bytes::new()
+                    }
+                };
                 let range = (&*from, next.as_deref());
                 let rows = rows
                     .iter()
-                    .map(
-                        |RegistryRow {
-                             key,
-                             revision,
-                             value,
-                         }| StoredRow::new(key, *revision, value),
-                    )
+                    .map(|row: &RegistryRow| StoredRow::new(&row.key, row.revision, &row.value))
                     .collect();
 
                 self.rows
@@ -285,7 +283,8 @@ pub async fn wait_for_update(
         return None;
     }
 
-    // With a full disk, a replica stays in contact with its leader but accepts no changes.
+    // With a full disk, a replica stays in contact with its leader but accepts no changes, so it is
+    // treated as cut off.
     let since_contact = || {
         if disk.is_full() {
             Duration::MAX

@@ -1,4 +1,5 @@
-//! Stores the dependencies that discovery requests reveal.
+//! Stores which service depends on which, as revealed by a consumer's request to discover a
+//! provider.
 //!
 //! Discovery runs on any node and only reads. The node queues new dependencies and sends them to
 //! the leader in batches.
@@ -23,7 +24,7 @@ const MAX_ATTEMPTS: usize = 10;
 /// The queue of dependencies discovered on this node.
 pub struct DependencyQueue {
     sender: mpsc::Sender<NewDependency>,
-    /// How many of them the leader has not stored yet.
+    /// The number of queued dependencies that the leader has not stored yet.
     unstored: watch::Sender<usize>,
 }
 
@@ -52,7 +53,8 @@ impl DependencyQueue {
             let Ok(permit) = self.sender.try_reserve() else {
                 return;
             };
-            // Counted first: it may be stored before `send` returns.
+            // The count goes up first, because the writer may store the dependency and count it
+            // down before `send` returns.
             self.unstored.send_modify(|unstored| *unstored += 1);
             permit.send(dependency);
         }
@@ -60,14 +62,9 @@ impl DependencyQueue {
 
     /// Waits at most `limit` until all queued dependencies are stored.
     pub async fn wait_until_stored(&self, limit: Duration) {
-        // The sender lives as long as `self`.
-        let _ = tokio::time::timeout(
-            limit,
-            self.unstored
-                .subscribe()
-                .wait_for(|unstored| *unstored == 0),
-        )
-        .await;
+        let mut unstored = self.unstored.subscribe();
+        // Only the timeout can fail the wait, because the sender lives as long as `self`.
+        let _ = tokio::time::timeout(limit, unstored.wait_for(|count| *count == 0)).await;
     }
 }
 

@@ -1,5 +1,5 @@
-//! Calls registered instances for the registry itself. These calls are rare, so each has a
-//! connection of its own.
+//! Calls registered instances to check their health and to fetch their contracts. These calls are
+//! rare, so each has a connection of its own.
 //!
 //! A client has chosen the address, so the rules of [`callboard_http::client::egress`] apply.
 //! Redirects are not followed. The caller limits the time.
@@ -35,7 +35,8 @@ pub async fn is_healthy(probe: &InstanceProbe) -> bool {
                 Some(address.connect().await.is_ok())
             }
             InstanceProbe::Get(url) => {
-                let (status, _) = fetch(Method::GET, url, 0).await?;
+                let body_limit = 0;
+                let (status, _) = fetch(Method::GET, url, body_limit).await?;
                 Some(status.is_success() || status.is_redirection())
             }
         }
@@ -56,10 +57,8 @@ pub async fn fetch(method: Method, url: &str, limit: u64) -> Option<(StatusCode,
 
     let pool = Http1Pool::new(address, LIMITS).with_shared_limit(&TO_SERVICES);
     let (head, exchange) = pool.send(request, ALWAYS_OPEN).await.ok()?.into_parts();
-    Some((
-        head.status,
-        exchange.collect(limit).await.ok()?.unwrap_or_default(),
-    ))
+    let body = exchange.collect(limit).await.ok()?;
+    Some((head.status, body.unwrap_or_default()))
 }
 
 /// Builds a bodyless request that accepts JSON. Returns `None` if the path is invalid.
@@ -78,15 +77,14 @@ pub fn json_request(method: Method, path: &str) -> Option<Request<Body>> {
 fn server_address(url: &Uri) -> Option<ServerAddress> {
     let host = url.host()?;
     let is_https = url.scheme_str() == Some("https");
-    let tls = match is_https {
-        true => {
-            let name = host.trim_matches(['[', ']']).to_owned().try_into().ok()?;
-            Some(TlsTarget {
-                config: tls::public(),
-                name,
-            })
-        }
-        false => None,
+    let tls = if is_https {
+        let name = host.trim_matches(['[', ']']).to_owned().try_into().ok()?;
+        Some(TlsTarget {
+            config: tls::public(),
+            name,
+        })
+    } else {
+        None
     };
 
     let port = url.port_u16().unwrap_or(if is_https { 443 } else { 80 });

@@ -1,4 +1,5 @@
-//! Reads large rows, which exist only on the disks of the registry's replicas.
+//! Reads large rows, such as contracts and histories. Unlike other rows, which every node has in
+//! memory, they exist only on the disks of the registry's replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -80,11 +81,8 @@ impl LargeRowReader {
     /// Only one chunk is read. The handler requests the remaining rows if it needs them.
     pub async fn fetch(&self, keys: Vec<Bytes>, fetched: &mut FetchedRows) -> bool {
         let index = self.rows.index();
-        if let Some(replica) = self
-            .context
-            .groups
-            .registry()
-            .filter(|replica| replica.applied_index() >= index)
+        if let Some(replica) = self.context.groups.registry()
+            && replica.applied_index() >= index
         {
             fetched.extend(
                 read_chunk(&keys, CHUNK_BYTES, |key| read_row(&replica, key)).unwrap_or_default(),
@@ -104,13 +102,14 @@ impl LargeRowReader {
                         .take(read_count)
                         .map(|key| (key, LargeRow::Absent)),
                 );
-                fetched.extend(rows.into_iter().map(
-                    |wire::RegistryRow {
-                         key,
-                         revision,
-                         value,
-                     }| (key, LargeRow::Found { revision, value }),
-                ));
+                for wire::RegistryRow {
+                    key,
+                    revision,
+                    value,
+                } in rows
+                {
+                    fetched.insert(key, LargeRow::Found { revision, value });
+                }
                 return true;
             }
 

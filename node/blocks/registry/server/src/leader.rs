@@ -1,6 +1,6 @@
 //! The duties of the leader of the registry's group: it keeps the leases of instances, counts
-//! failed logins, checks instances in pull mode, and removes instances that send no heartbeats and
-//! versions that have no instances.
+//! failed logins, checks the health of instances in pull mode (which send no heartbeats), and
+//! removes expired instances and service versions that have no instances.
 //!
 //! Leases and failed logins are in memory only. A leader that is new, was paused or had no quorum
 //! may have missed heartbeats. So it gives every instance a full lease again.
@@ -36,15 +36,15 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the leader searches for old versions of services that have no instance.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 /// The interval between two rounds of health checks. An instance in pull mode expires after 120
-/// seconds.
+/// seconds without a passed check, so it may fail several rounds.
 const PROBE_INTERVAL: Duration = Duration::from_secs(20);
 /// The maximum number of concurrent health checks.
 const MAX_PROBES: usize = 64;
 /// How long the node may be paused or without a quorum before heartbeats count as lost.
 const MAX_SILENCE: Duration = Duration::from_secs(3);
 /// How long the leader waits until expired instances are removed. Together with
-/// [`EXPIRY_INTERVAL`], this is shorter than [`MAX_SILENCE`]: otherwise the leader would take the
-/// wait for a pause of its node.
+/// [`EXPIRY_INTERVAL`], this is shorter than [`MAX_SILENCE`]: otherwise the wait would look like a
+/// pause of the leader's node.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The error of a request that no leader responded to, though it may have been committed. Holds the
@@ -89,7 +89,7 @@ impl RegistryLeader {
             {
                 self.lead_term(&replica).await;
             }
-            // The groups live as long as the node.
+            // This cannot fail, because the groups live as long as the node.
             let _ = changes.changed().await;
         }
     }
@@ -152,14 +152,15 @@ impl RegistryLeader {
                 continue;
             }
 
-            // Without a quorum, this would wait until there is one, and heartbeats would succeed
-            // meanwhile. The lease table returns instances again that are not removed now.
+            // The removal has a timeout: without a quorum it would block this loop, and the leader
+            // would keep accepting heartbeats. Instances that are not removed now are returned
+            // again by the lease table.
             let subject = "instances without heartbeats";
             let removal = self.commit(replica, subject, |draft| remove_expired(&expired, draft));
-            if tokio::time::timeout(REMOVAL_TIMEOUT, removal)
+            let was_removed = tokio::time::timeout(REMOVAL_TIMEOUT, removal)
                 .await
-                .unwrap_or(false)
-            {
+                .unwrap_or(false);
+            if was_removed {
                 tracing::info!(
                     instances = expired.len(),
                     "{subject} have left the registry"
@@ -184,15 +185,18 @@ impl RegistryLeader {
         }
     }
 
+    /// Checks the health of the instance in the row `key`, and renews its lease if it passes.
     async fn probe(&self, key: Bytes) {
         let probe = InstanceProbe::for_row(&self.rows.read(), &key);
         let Some(probe) = probe else { return };
-        match is_healthy(&probe).await {
-            true => self.record_login_and_renewals(None, &[key], 0),
-            false => tracing::debug!(
+        if is_healthy(&probe).await {
+            // There is no login to record, so the timestamp is unused.
+            self.record_login_and_renewals(None, &[key], 0);
+        } else {
+            tracing::debug!(
                 ?probe,
                 "an instance in pull mode has failed its health check"
-            ),
+            );
         }
     }
 
@@ -201,6 +205,7 @@ impl RegistryLeader {
         loop {
             let retained = self.settings.get().quotas.idle_versions;
             let expired = match retained {
+                // A quota of 0 switches the removal off.
                 0 => Vec::new(),
                 _ => idle.scan(&self.rows.read(), retained, lease_time()),
             };
@@ -224,7 +229,8 @@ impl RegistryLeader {
         }
     }
 
-    /// Commits what `change` writes. Returns whether that has changed the registry.
+    /// Commits what `change` writes. Returns whether that has changed the registry. `subject` names
+    /// the affected records in log messages.
     async fn commit(
         &self,
         replica: &RegistryReplica,
@@ -257,18 +263,18 @@ impl RegistryLeader {
         }
     }
 
-    /// Begins and ends leases with their instances.
+    /// Starts the leases of added instances and ends those of removed ones, if this node leads.
     pub fn update_leases(&self, changes: &[RowChange]) {
         if let Some(duties) = &mut *self.duties.lock() {
             let now = lease_time();
-            changes
-                .iter()
-                .for_each(|change| duties.leases.apply_change(change, now));
+            for change in changes {
+                duties.leases.apply_change(change, now);
+            }
         }
     }
 
     /// Admits a request if this node leads and has a quorum, and attaches the current login locks
-    /// to it.
+    /// (lockouts after failed logins) to it.
     pub fn admit(
         &self,
         replica: &RegistryReplica,
@@ -301,9 +307,9 @@ impl RegistryLeader {
                 duties.logins.record(login, timestamp);
             }
             let now = lease_time();
-            renewed
-                .iter()
-                .for_each(|instance| duties.leases.renew(instance, now));
+            for instance in renewed {
+                duties.leases.renew(instance, now);
+            }
         }
     }
 

@@ -16,8 +16,8 @@ use crate::refusals::unavailable;
 use crate::rows::LocalRows;
 use crate::wire::{RequestId, decode_response, encode_request};
 
-/// How long a request waits for one leader. Then it goes to the next one, which may know it
-/// already.
+/// How long a request waits for one leader. It is then retried, possibly at a new leader, which
+/// recognizes it if it is already committed.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of one attempt for requests that hash passwords. They wait in a queue, so a second
 /// attempt would only add work.
@@ -48,6 +48,7 @@ impl LeaderClient {
     pub async fn execute(&self, id: RequestId, request: &RegistryRequest) -> HandlerResponse {
         match self.call_leader(id, request).await {
             Some(LeaderResponse { response, revision }) => {
+                // The response is valid even if this node does not catch up in time.
                 let _ =
                     tokio::time::timeout(REQUEST_TIMEOUT, self.rows.wait_for_index(revision)).await;
                 response
@@ -59,6 +60,7 @@ impl LeaderClient {
     /// Waits until this node has everything that the leader has now. Returns `false` if this takes
     /// too long, or no leader can be reached.
     pub async fn catch_up(&self) -> bool {
+        // Any read will do: only the revision that comes with the leader's response matters.
         let request = RegistryRequest::internal(
             Verb::Get,
             &["v4", "default", "registry", "version"],
@@ -85,14 +87,15 @@ impl LeaderClient {
         let deadline = clock::monotonic().saturating_add(REQUEST_TIMEOUT);
         let mut hint = None;
         for attempt in 0.. {
-            let timeout = match hashes_passwords(request) {
-                true => HASHING_TIMEOUT,
-                false => deadline
+            let timeout = if hashes_passwords(request) {
+                HASHING_TIMEOUT
+            } else {
+                deadline
                     .saturating_since(clock::monotonic())
-                    .min(ATTEMPT_TIMEOUT),
+                    .min(ATTEMPT_TIMEOUT)
             };
             match self
-                .try_call_leader(id, request, hint, (attempt, timeout))
+                .try_call_leader(id, request, hint, attempt, timeout)
                 .await
             {
                 Ok(response) => return Some(response),
@@ -113,7 +116,8 @@ impl LeaderClient {
         id: RequestId,
         request: &RegistryRequest,
         hint: Option<NodeId>,
-        (attempt, timeout): (usize, Duration),
+        attempt: usize,
+        timeout: Duration,
     ) -> Result<LeaderResponse, NotLeading> {
         let sent_before = attempt > 0;
         let local_result = tokio::time::timeout(
@@ -121,7 +125,7 @@ impl LeaderClient {
             self.committer.run(id, request.clone(), sent_before),
         )
         .await;
-        // A run that was cancelled may have been committed.
+        // A run that timed out may still have been committed.
         let sent_before = sent_before || local_result.is_err();
         let local_hint = match local_result.unwrap_or(Err(NotLeading(None))) {
             Ok(response) => return Ok(response),
@@ -129,7 +133,12 @@ impl LeaderClient {
         };
 
         // The local replica's hint may be stale, so every second attempt tries another node.
-        let likely_leader = hint.or(local_hint.filter(|_| attempt.is_multiple_of(2)));
+        let local_hint = if attempt.is_multiple_of(2) {
+            local_hint
+        } else {
+            None
+        };
+        let likely_leader = hint.or(local_hint);
         let likely_leader = likely_leader.filter(|leader| *leader != self.context.node);
         let leader = likely_leader.or_else(|| self.context.replica_node(attempt / 2));
         let leader = leader.ok_or(NotLeading(None))?;

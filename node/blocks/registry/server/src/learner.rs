@@ -1,5 +1,6 @@
-//! Fetches contracts from instances and from this node's app, when the catalogue or a consumer
-//! requests one.
+//! Learns contracts (API descriptions, such as OpenAPI documents) that were never uploaded, by
+//! fetching them from instances and from this node's app. This happens when a consumer or the
+//! catalogue, the API that lists services and their methods, requests one.
 //!
 //! Nothing is prefetched or stored. Results are cached briefly, including the absence of a
 //! contract, so that clients cannot make a node flood an app with requests.
@@ -75,7 +76,8 @@ impl DescribedApp {
 /// Where documents come from.
 #[derive(Clone, Copy)]
 enum DocumentOrigin<'a> {
-    /// A registered instance and its start, as in [`ContractSource::Instance`].
+    /// A registered instance, with the fields of [`ContractSource::Instance`]. The second
+    /// identifies its start, so that a restart bypasses the cache.
     Instance(&'a DocumentLocations, &'a str),
     App(&'a DescribedApp),
     /// The text of `--app-contract`.
@@ -112,20 +114,14 @@ impl<'a> DocumentOrigin<'a> {
             Self::App(app) => {
                 let request = json_request(method, &app.locations.path(kind))?;
                 let (head, body) = (app.call)(request).await?.into_parts();
-                (
-                    head.status,
-                    body.collect(MAX_LEARNED_BYTES as u64)
-                        .await
-                        .unwrap_or_default(),
-                )
+                let body = body.collect(MAX_LEARNED_BYTES as u64).await;
+                (head.status, body.unwrap_or_default())
             }
-            Self::Configured(app) => (
+            Self::Configured(app) if kind == ContractDocument::OpenApi => (
                 StatusCode::OK,
-                app.configured_contract
-                    .clone()
-                    .filter(|_| kind == ContractDocument::OpenApi)
-                    .unwrap_or_default(),
+                app.configured_contract.clone().unwrap_or_default(),
             ),
+            Self::Configured(_) => (StatusCode::OK, Bytes::new()),
         };
 
         Some(if status.is_success() {
@@ -139,8 +135,10 @@ impl<'a> DocumentOrigin<'a> {
 /// The contract fetched from an origin.
 #[derive(Clone, Default)]
 struct FetchedContract {
+    /// The contract as the row that the catalogue reads, or `None` if the origin has none.
     row: Option<Bytes>,
-    /// The contract in the format of Java Chassis. Set only for this node's app.
+    /// The contract in the format of Java Chassis, ServiceComb's framework. Set only for this
+    /// node's app.
     for_chassis: Option<Bytes>,
 }
 
@@ -245,17 +243,17 @@ impl ContractLearner {
 
         let mut request = RegistryRequest::internal(Verb::Get, &PEER_REQUEST_PATH, "", "", 0);
         request.path.extend_from_slice(service);
-        let call = encode_request(rand::random(), &request, false);
+        let sent_before = false;
+        let call = encode_request(rand::random(), &request, sent_before);
 
-        let limit = deadline.saturating_duration_since(clock::runtime());
-        let response = decode_response(
-            self.context
-                .links
-                .request(node, &call, limit)
-                .await
-                .ok()?
-                .answer?,
-        );
+        let timeout = deadline.saturating_duration_since(clock::runtime());
+        let result = self
+            .context
+            .links
+            .request(node, &call, timeout)
+            .await
+            .ok()?;
+        let response = decode_response(result.answer?);
         response.status.is_success().then_some(response.body)
     }
 
@@ -320,7 +318,8 @@ async fn fetch_contract(
     for kind in ContractDocument::ALL {
         let Ok(Some(body)) = timeout_at(deadline, origin.fetch_document(kind)).await else {
             ttl = FAILURE_CACHE_TTL;
-            // A firewall may close only the management port.
+            // A firewall may close only the management port, so the other documents may still be
+            // reachable.
             if origin.locations().is_at_management_port(kind) {
                 continue;
             }

@@ -1,8 +1,9 @@
-//! The service registry on a node.
+//! The service registry on a node. It serves the APIs of ServiceComb (service-center and kie) and
+//! of Nacos.
 //!
 //! The pure crate `callboard-registry-core` decides what a request returns and writes. This crate
-//! gives it rows, a leader and time. [`ServiceRegistry`] is the interface. Each part behind it owns
-//! its state, and uses only parts below it:
+//! supplies the stored rows, a leader that commits writes, and the clock. [`ServiceRegistry`] is
+//! the interface. Each part behind it owns its state, and uses only parts below it:
 //!
 //! ```text
 //!   admin          the handlers of the cluster API
@@ -37,17 +38,19 @@
 //! The lock on the rows is always taken first. While `follow` holds it, it takes those of the
 //! settings, the watchers and the leader, one after another.
 //!
-//! Contracts and histories are large: only replicas have them (`large.rs`). The catalogue reads a
-//! contract that was never uploaded like a large row: its key names instances, and `learner.rs`
-//! queries them. The leader checks instances in pull mode
-//! (`node/blocks/registry/core/src/v4/probes.rs`).
+//! Contracts and histories are large: only replicas have them (`large.rs`). The catalogue, the API
+//! that lists services and their methods, requests a contract that was never uploaded as if it were
+//! a large row: the key names instances, and `learner.rs` queries them. Instances in pull mode send
+//! no heartbeats, so the leader checks their health (`node/blocks/registry/core/src/v4/probes.rs`).
 //!
 //! # Terms
 //!
 //! The *registry group* is the Raft group of the registry. It does not know what its rows mean. A
 //! row's *revision* is the log index of its last change.
 //!
-//! - A restore's *hold* gives it exclusive use of the data that it covers in a partition.
+//! A *contract* (a schema, to ServiceComb) describes the API of a service. A *draft* collects what
+//! a handler reads and writes, before anything is committed. A restore's *hold* gives it exclusive
+//! use of the data that it covers in a partition.
 //!
 //! # The path of a request
 //!
@@ -80,6 +83,9 @@
 //!   `LeaderClient::execute`).
 //! - No instance expires without a quorum, or because the leader has changed (`leader.rs`,
 //!   `LeaderDuties::poll_expired`).
+
+// The future of a request contains those of Raft. Its layout is deeper than the default limit.
+#![recursion_limit = "256"]
 
 pub mod admin;
 mod committer;

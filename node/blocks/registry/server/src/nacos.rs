@@ -2,7 +2,8 @@
 //! messages mean.
 //!
 //! A client opens one stream, on which the node pushes changes. It makes all other calls over the
-//! same connection. The stream is its *session*: its instances and subscriptions last as long.
+//! same connection. The stream is its *session*: its instances and subscriptions last as long as
+//! the stream does.
 //!
 //! ```text
 //!   grpc      the two methods
@@ -14,8 +15,8 @@
 //! ```
 //!
 //! A client whose stream ends connects to its next node, and registers and subscribes again. The
-//! node relies on this whenever a session cannot continue: it stops, it reaches no leader, an
-//! instance is gone, or an account has lost a right.
+//! node relies on this whenever a session cannot continue: the node stops or cannot reach a leader,
+//! an instance is gone, or an account has lost a right.
 
 mod calls;
 pub mod envelope;

@@ -1,7 +1,8 @@
-//! Claims names for the app of this node, and lists those that are refused as problems.
+//! Claims names for the app of this node, and reports refused ones as problems for operators.
 //!
-//! [`callboard_registry_core::names`] decides. Without `--name-owners` in the cluster, nothing is
-//! claimed or stored.
+//! With `--name-owners`, the names of actor types, consumer groups and services belong to apps, so
+//! that one app cannot pose as another. [`callboard_registry_core::names`] has the rules. Without
+//! that flag in the cluster, nothing is claimed or stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,9 +36,11 @@ pub struct NameKeeper {
     rows: Arc<LocalRows>,
     router: Arc<RequestRouter>,
     changes: watch::Sender<()>,
-    /// Set after the first attempt to catch up. Names may have moved while this node was down.
+    /// Set after the first attempt to catch up with the leader. The first claim waits for that,
+    /// because names may have changed owners while this node was down.
     caught_up: OnceCell<bool>,
-    /// The services that the app has tried to change, and until when each is listed.
+    /// The services that the app was not allowed to change, and until when each is listed as a
+    /// problem.
     refused_services: Mutex<BTreeMap<OwnedName, Instant>>,
     service_refused: Notify,
     listed_problems: Mutex<BTreeMap<OwnedKind, Vec<Problem>>>,
@@ -66,13 +69,13 @@ impl NameKeeper {
         self.context.has_name_owners()
     }
 
-    /// Subscribes to changes of owners or of the setting, after which a claim may have a different
-    /// result.
+    /// Subscribes to changes of owners or of `--name-owners`, after which a claim may have a
+    /// different result.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
-    /// Builds a name, with what the meta group knows of its earlier use.
+    /// Builds a name to claim. An actor type carries its first host, as recorded by the meta group.
     pub fn name(&self, namespace: &str, kind: OwnedKind, text: &str) -> OwnedName {
         let first_host = match kind {
             OwnedKind::ActorType => self
@@ -158,15 +161,16 @@ impl NameKeeper {
         }
     }
 
-    /// Notifies the subscribers of [`Self::changes`] when the setting changes. `was_enabled` is its
-    /// value before they started.
+    /// Notifies the subscribers of [`Self::changes`] when `--name-owners` is switched in the
+    /// cluster. `was_enabled` is its value before any of them started.
     pub(crate) async fn follow_setting(&self, mut was_enabled: bool, watchers: &WatcherTable) {
         let mut meta = self.context.meta.watch();
         loop {
             if self.is_enabled() != was_enabled {
                 was_enabled = !was_enabled;
                 self.changes.send_replace(());
-                // Apps that watch must connect again, because they may have another domain.
+                // Apps that watch must connect again, because they may now belong to a different
+                // domain.
                 watchers.end_all();
             }
             if meta.changed().await.is_err() {

@@ -1,4 +1,5 @@
-//! Declares and handles the requests of other nodes.
+//! Declares and handles the registry's calls between nodes: a request forwarded to the leader, a
+//! poll for changed rows, and a read of large rows, which only replicas store.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Long polls for configuration values: the response waits until a value changes.
+//! Long polls for the configuration values of ServiceComb's kie: the response waits until a value
+//! changes, so that clients learn of it at once.
 
 use std::sync::Arc;
 
@@ -51,7 +52,8 @@ impl LongPolls {
         }
     }
 
-    /// Records a poll, and adds the recorded polls to the responses that show them.
+    /// Logs the request if it is a poll. If it asks for the logged polls, adds them to its
+    /// response.
     pub fn complete(
         &self,
         request: &RegistryRequest,
@@ -69,12 +71,16 @@ impl LongPolls {
             let rows = self.rows.read();
             let is_admitted =
                 || admit(&request, &settings, &Draft::new(&rows, &|_| None, 0)).is_ok();
-            plan_poll(&request, &rows).filter(|_| is_admitted())
+            match plan_poll(&request, &rows) {
+                Some(wait) if is_admitted() => Some(wait),
+                Some(_) | None => None,
+            }
         };
         let Some(wait) = planned else { return request };
 
         let relevant_change = async {
-            // An error means that changes were missed.
+            // An error means that changes were missed. One of them may be relevant, so the wait
+            // ends.
             while let Ok(changes) = changes.recv().await {
                 if changes.iter().any(|change| wait.is_ended_by(change)) {
                     return;
@@ -87,9 +93,7 @@ impl LongPolls {
             _ = tokio::time::timeout(wait.timeout, relevant_change) => {}
         }
 
-        let PollWait {
-            follow_up: then, ..
-        } = wait;
-        then
+        let PollWait { follow_up, .. } = wait;
+        follow_up
     }
 }

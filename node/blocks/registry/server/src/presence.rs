@@ -1,4 +1,8 @@
-//! Keeps an instance of this node in the registry as long as the node runs.
+//! Registers this node's app, or its registry port, as an instance of a service, so that clients
+//! can discover it. The instance stays registered as long as the node runs.
+//!
+//! "Names have owners" means that the cluster runs with `--name-owners`, under which the name of a
+//! service belongs to an app (`names.rs`).
 
 use std::time::Duration;
 
@@ -24,7 +28,7 @@ const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 struct OwnRegistration {
     service_id: String,
     status: RegisteredStatus,
-    /// Whether the service has accepted or refused this node's contract.
+    /// Whether the registry has accepted or refused the app's contract (`--app-contract`).
     is_contract_settled: bool,
 }
 
@@ -34,11 +38,12 @@ pub struct OwnInstance<F> {
     pub tenant: Tenant,
     /// The id that `registration` gives it.
     pub instance_id: String,
-    /// The request that registers it with a status, at a time in seconds since the Unix epoch.
+    /// Builds the request that registers it with a status, at a time in seconds since the Unix
+    /// epoch.
     pub registration: F,
     /// The contract to publish for the service.
     pub contract: Option<SidecarContract>,
-    /// What clients reach there.
+    /// What clients reach at the instance's address.
     pub kind: OwnInstanceKind,
 }
 
@@ -81,9 +86,10 @@ impl InstanceKeeper<'_> {
                 () = self.shutdown.cancelled() => break,
                 result = self.register(&instance, registered.as_ref(), status) => result,
             };
-            let delay = result
-                .as_ref()
-                .map_or_else(|delay| *delay, |_| HEARTBEAT_INTERVAL);
+            let delay = match &result {
+                Ok(_) => HEARTBEAT_INTERVAL,
+                Err(delay) => *delay,
+            };
             registered = result.ok();
 
             let changed = async {
@@ -110,7 +116,7 @@ impl InstanceKeeper<'_> {
                 [service_id, &instance.instance_id],
                 clock::wall().as_secs(),
             );
-            // Without a response, the instance expires.
+            // If the request fails or times out, the instance is removed when its lease expires.
             let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, self.execute(request)).await;
         }
     }
@@ -130,8 +136,8 @@ impl InstanceKeeper<'_> {
             return Err(HEARTBEAT_INTERVAL);
         }
 
-        // This deletes the services that another app has registered under this name, so it must
-        // come first.
+        // The claim deletes the services that another app has registered under this name, so it
+        // must come first.
         if self.kind == OwnInstanceKind::App && !self.names.claim_app_id().await {
             return Err(RETRY_DELAY);
         }
@@ -168,11 +174,13 @@ impl InstanceKeeper<'_> {
         })
     }
 
-    /// Stores the contract, unless the service has it. It is deleted together with the service.
-    /// Returns whether this is done.
+    /// Uploads the contract, unless the service has it. Every heartbeat checks this, because the
+    /// contract is deleted together with the service. Returns `false` if the upload should be
+    /// retried.
     ///
-    /// If `was_settled`, any stored contract stays. It may come from a node whose app has a different
-    /// version, and the two nodes would otherwise overwrite each other with every heartbeat.
+    /// If `was_settled`, any stored contract stays. It may come from a node whose app has a
+    /// different version, and the two nodes would otherwise overwrite each other with every
+    /// heartbeat.
     async fn ensure_contract(
         &self,
         contract: &SidecarContract,
@@ -225,8 +233,8 @@ impl InstanceKeeper<'_> {
     }
 }
 
-/// Returns the delay after a failed attempt. The registry refuses some names of apps, and will
-/// refuse them again.
+/// Returns the delay after a failed attempt. It is long after a client error, such as an invalid
+/// name of the app, because the registry will refuse the request again.
 fn retry_delay(status: StatusCode) -> Duration {
     if status.is_client_error() {
         HEARTBEAT_INTERVAL

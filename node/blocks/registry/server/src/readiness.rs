@@ -1,4 +1,7 @@
-//! Tracks whether this node may serve requests yet, and whether its rows may be stale.
+//! Tracks whether this node may serve registry requests yet, and whether its rows may be stale.
+//!
+//! It must first have the rows. If it is configured to switch accounts (the registry's
+//! authentication) on, it must also wait for that, or clients would get in unchecked.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -64,10 +67,10 @@ impl Readiness {
     }
 
     /// Whether this node waits until accounts are on. Until then it must not serve clients: it
-    /// would check no account.
+    /// would not authenticate them.
     ///
     /// The wait ends when this node has switched accounts on. Later, another node may switch them
-    /// off.
+    /// off, which must not make this node wait again.
     fn awaits_accounts(&self) -> bool {
         self.wants_accounts
             && self.settings.get().accounts.is_none()

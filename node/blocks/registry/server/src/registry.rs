@@ -217,9 +217,9 @@ impl ServiceRegistry {
         &self.names
     }
 
-    /// Gives the account `root` this password, revokes its tokens, and lifts its locks after wrong
-    /// passwords. This also works while accounts are switched off. It checks no permission: the
-    /// caller must have verified that an operator requests this.
+    /// Gives the account `root` this password, revokes its tokens, and lifts its lockouts after
+    /// wrong passwords. This also works while accounts are switched off. It checks no permission:
+    /// the caller must have verified that an operator requests this.
     ///
     /// # Errors
     ///
@@ -308,6 +308,7 @@ impl ServiceRegistry {
     /// Waits for the rows of this node and calls `read` on them. Returns `None` if they do not
     /// arrive in time.
     pub async fn read_rows<T>(&self, read: impl FnOnce(&RowStore) -> T) -> Option<T> {
+        // The index is 0 until the node has received the rows.
         tokio::time::timeout(REQUEST_TIMEOUT, self.rows.wait_for_index(1))
             .await
             .ok()?;
@@ -323,8 +324,8 @@ impl ServiceRegistry {
     /// Returns the instances of a service that the app `caller` can call, with the revision of the
     /// result.
     ///
-    /// Returns `None` if that is still `cached_revision`. If names have owners, the domain is the
-    /// namespace of this node.
+    /// Returns `None` if the revision is still `cached_revision`. With `--name-owners`, the domain
+    /// is the namespace of this node.
     pub fn find_callable(
         &self,
         tenant: &Tenant,

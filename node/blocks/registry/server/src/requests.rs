@@ -1,5 +1,8 @@
 //! Routes the requests of clients. Reads are served from the rows of this node; the leader runs
 //! everything else.
+//!
+//! A read may also need *large rows*, which only replicas store (`large.rs`), or a contract that
+//! must be fetched from the instances of a service (`learner.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +37,7 @@ const MAX_FETCHES: usize = 16;
 /// The minimum interval between warnings about clients that are refused their configuration.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Chooses where a request runs. Its fields are the parts that a request may pass.
+/// Chooses where a request runs. Its fields are the parts that a request may pass through.
 pub struct RequestRouter {
     pub settings: Arc<SharedSettings>,
     pub readiness: Readiness,
@@ -60,9 +63,11 @@ impl RequestRouter {
             return unavailable(&request, reason);
         }
 
-        // With open configuration, this node reads on the client's behalf. So the settings of the
-        // leader, which runs some reads, do not matter.
-        request.is_internal |= self.is_configuration_open && reads_default_values(&request);
+        // With open configuration, the read is marked as this node's own, which needs no account.
+        // So it succeeds even if it runs on a leader that does not have this setting.
+        if self.is_configuration_open && reads_default_values(&request) {
+            request.is_internal = true;
+        }
         if request.query("wait").is_some() {
             request = self.polls.wait_for_change(request).await;
         }
@@ -72,21 +77,23 @@ impl RequestRouter {
             .is_some_and(|value| value == "1" || value == "true");
         let may_write = runs_at(&request, &self.settings.get()) == RunsAt::Leader;
         let needs_leader = may_write || wants_latest || is_tracked(&request);
-        let response = match needs_leader {
-            // The leader would not ask instances for their contracts.
-            true if is_for_catalogue(&request) => match self.leader.catch_up().await {
-                true => self.read_locally(&request).await,
-                false => unavailable(&request, "the registry has no leader that can be reached"),
-            },
-            true => self.leader.execute(id, &request).await,
-            false => {
-                let response = self.read_locally(&request).await;
-                if self.readiness.is_stale() {
-                    response.header(STALE, "true")
-                } else {
-                    response
-                }
+        let response = if !needs_leader {
+            let response = self.read_locally(&request).await;
+            if self.readiness.is_stale() {
+                response.header(STALE, "true")
+            } else {
+                response
             }
+        } else if is_for_catalogue(&request) {
+            // The leader would not ask instances for their contracts. So this node catches up, and
+            // serves the request itself.
+            if self.leader.catch_up().await {
+                self.read_locally(&request).await
+            } else {
+                unavailable(&request, "the registry has no leader that can be reached")
+            }
+        } else {
+            self.leader.execute(id, &request).await
         };
 
         if response.status == StatusCode::UNAUTHORIZED && !may_write && is_for_values(&request) {
@@ -140,17 +147,19 @@ impl RequestRouter {
                 Ok(response) => return response,
                 Err(Failure::NeedsRows(keys)) => {
                     if let Some(query) = keys.first().and_then(|key| ContractQuery::from_key(key)) {
-                        // Boxed, because it is large and rare.
+                        // Boxed, because the future is large and rare.
                         learned = Some(Box::pin(self.learner.fetch_row(&query)).await);
                         continue;
                     }
 
-                    // A fetched row that does not exist was just replaced, and this node still has
-                    // older rows.
+                    // If the handler asks again for a row that was already fetched, that row no
+                    // longer exists: it was just replaced, and this node must catch up to learn of
+                    // the new one.
                     let is_behind = keys.iter().any(|key| fetched.contains_key(key));
-                    if is_behind && !self.leader.catch_up().await
-                        || !self.large_rows.fetch(keys, &mut fetched).await
-                    {
+                    if is_behind && !self.leader.catch_up().await {
+                        break;
+                    }
+                    if !self.large_rows.fetch(keys, &mut fetched).await {
                         break;
                     }
                 }
@@ -167,7 +176,7 @@ impl RequestRouter {
 /// Counts the body of a response against the memory limit until it is sent.
 ///
 /// The API has no paging, so lists can be very long. If the bodies of all calls would exceed the
-/// limit, the response is replaced by an error that names it.
+/// limit, the response is replaced by an error that names the limit.
 fn reserve_memory(request: &RegistryRequest, response: HandlerResponse) -> HandlerResponse {
     match HeldResponse::try_hold(response.body) {
         Ok(body) => HandlerResponse { body, ..response },

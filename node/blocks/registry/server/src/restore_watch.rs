@@ -1,8 +1,9 @@
-//! Reports an unfinished restore as a problem. Each node does so from its own copy of the
-//! registry.
+//! Reports an unfinished restore of a backup as a problem. Each node does so from its own copy of
+//! the registry.
 //!
-//! A recovery may lose the mark in the registry, or the hold of a partition. The leader of the
-//! partition notices both.
+//! A running restore has a *mark* in the registry, and a *hold* in each partition, which refuses
+//! requests for the data being restored. A recovery of the cluster may lose either. The leader of a
+//! partition then sets a lost hold again, or reports a hold that has no mark.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,8 +78,8 @@ async fn reapply_hold(registry: &ServiceRegistry, groups: &Groups, set_hold: &Ho
 
 /// Returns the hold to send if a partition has lost its own.
 ///
-/// Such a partition has lost rows, too. So the hold's number is below that of the run, and the
-/// partition accepts rows only if the command is repeated.
+/// Such a partition has lost restored rows, too. So the hold gets a lower run number than the
+/// running restore, and the partition accepts rows only after the restore command is run again.
 fn missing_hold(mark: &RestoreMark, holds: &[Arc<RestoreHold>]) -> Option<RestoreHold> {
     let open = mark
         .open

@@ -1,4 +1,7 @@
-//! The registry's rows in the memory of this node.
+//! The registry's rows in the memory of this node, which serves reads from them.
+//!
+//! Some reads are slow, so the locking ensures that a change that waits for them does not stall a
+//! worker thread or other readers.
 
 use std::time::Duration;
 
@@ -44,6 +47,7 @@ impl LocalRows {
             if let Ok(_reading) = self.slow_readers.try_read() {
                 return Ok(read(&self.store.read()));
             }
+            // A change is under way. Wait for its end, and try again.
             drop(self.slow_readers.read().await);
         }
         Err(OverBudget::Busy)
@@ -93,7 +97,7 @@ impl LocalRows {
 
     /// Waits until the rows are complete up to this log index.
     pub async fn wait_for_index(&self, index: u64) {
-        // The sender lives as long as `self`.
+        // This cannot fail, because the sender lives as long as `self`.
         let _ = self
             .reached_index
             .subscribe()

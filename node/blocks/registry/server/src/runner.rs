@@ -1,8 +1,9 @@
-//! Runs handlers on the rows of this node.
+//! Runs handlers on the rows of this node, without letting a slow one block the async runtime. The
+//! result is a *draft*: the response, and writes that are not committed yet.
 //!
-//! A handler is first tried on its worker with a small budget. If it needs more, it runs again in
-//! the compute pool, where each client has a share. Contracts are always parsed there. Passwords
-//! are hashed on threads of their own.
+//! A handler is first tried on the current thread with a small work budget. If it needs more, it
+//! runs again in the compute pool, whose threads are shared fairly among clients. Contracts are
+//! always parsed there. Passwords are hashed on threads of their own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,7 @@ use crate::refusals::unavailable;
 use crate::rows::LocalRows;
 use crate::settings::SharedSettings;
 
-/// The compute pool user that all clients without a sidecar share.
+/// The name under which the compute pool charges the work of all clients without a sidecar.
 pub const COMPUTE_USER: &str = "registry";
 
 /// The maximum wait for a permit to hash passwords. It is shorter than the timeout of a call to the
@@ -203,10 +204,10 @@ impl DraftedRequest {
 /// Returns the compute pool user to charge for a request. All clients without a sidecar share one,
 /// so that a few addresses cannot fill the pool.
 fn compute_user(request: &RegistryRequest) -> String {
-    request.app.as_ref().map_or_else(
-        || COMPUTE_USER.to_owned(),
-        |app| format!("{COMPUTE_USER}/{}/{}", app.namespace, app.app_id),
-    )
+    match &request.app {
+        Some(app) => format!("{COMPUTE_USER}/{}/{}", app.namespace, app.app_id),
+        None => COMPUTE_USER.to_owned(),
+    }
 }
 
 /// Limits password hashing to half of the CPUs, so that the others can serve everything else.

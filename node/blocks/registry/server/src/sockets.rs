@@ -1,12 +1,12 @@
-//! Websockets (RFC 6455): clients watch the instances of their providers, or prove that an instance
-//! is alive.
+//! The websockets (RFC 6455) of ServiceComb's API: a client watches the instances of its providers
+//! (the services that it calls), or proves that its own instance is alive.
 //!
-//! The Java client never connects again if the node refuses a websocket or closes it normally. So a
-//! node that cannot serve one now accepts it, and then breaks the connection: the client connects
-//! again.
+//! The Java client never reconnects if the node refuses a websocket or closes it normally. So a
+//! node that cannot serve one now accepts it and then breaks the connection, which makes the client
+//! reconnect.
 //!
-//! A websocket outlives the time limit of its token. But the node checks its caller again whenever
-//! accounts or roles change, and breaks the connection if the caller has other rights.
+//! A websocket stays open after its token expires. But the node checks its caller again whenever
+//! accounts or roles change, and breaks the connection if the caller's rights have changed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +52,8 @@ const DEPENDENCY_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_MESSAGE: usize = 4 << 10;
 /// The close code for an instance that is gone.
 const INSTANCE_GONE: u16 = 4001;
-/// The head of a frame that no client may accept.
+/// The header of a frame that violates the protocol, so that the client sees a broken connection
+/// instead of a normal close.
 const INVALID_FRAME: &[u8] = &[0xff, 0x00];
 
 /// What a websocket is for.
@@ -70,7 +71,8 @@ impl SocketPurpose {
                 service_id: (*service_id).to_owned(),
             }),
             ["microservices", _, "instances", _, "heartbeat"] => {
-                // The websocket checks the caller itself, because the token may expire.
+                // Heartbeats are internal requests, because the token may expire. The websocket
+                // checks the caller's rights itself.
                 let beat = RegistryRequest {
                     verb: Some(Verb::Put),
                     is_internal: true,
@@ -130,13 +132,15 @@ impl SocketServer {
         registry_request: &RegistryRequest,
     ) -> Option<Response<Body>> {
         let permit = self.socket_permits.try_acquire(&registry_request.client);
-        let admitted = match self.router.readiness.wait(false).await {
+        let is_internal = false;
+        let admitted = match self.router.readiness.wait(is_internal).await {
             Ok(()) if permit.is_some() => match self.admit(registry_request) {
                 Ok(admitted) => Some(admitted?),
                 Err(failure) => {
                     return Some(failure_response(registry_request, failure).into_response());
                 }
             },
+            // The websocket is accepted only to be broken, so that the client tries again.
             Ok(()) | Err(_) => None,
         };
 
@@ -178,8 +182,8 @@ impl SocketServer {
         }))
     }
 
-    /// Waits until the request that has opened a websocket is refused, or gets other rights than
-    /// `access`.
+    /// Waits until the request that opened a websocket would be refused, or would get rights that
+    /// differ from `access`.
     async fn wait_for_access_change(
         &self,
         request: &RegistryRequest,
@@ -264,7 +268,7 @@ impl SocketServer {
         access: &CallerAccess,
     ) -> Result<(), SocketError> {
         // A client that watches right after its first discovery expects the instances that it has
-        // found.
+        // found. The watch covers them only once that dependency is stored.
         self.router
             .dependencies
             .wait_until_stored(DEPENDENCY_TIMEOUT)
@@ -436,9 +440,10 @@ async fn force_reconnect(socket: &mut ClientSocket) -> Result<(), SocketError> {
         stream.write_all(INVALID_FRAME).await?;
         stream.shutdown().await
     };
-    tokio::time::timeout(SEND_TIMEOUT, ended)
-        .await
-        .map_or(Ok(()), |ended| Ok(ended?))
+    if let Ok(result) = tokio::time::timeout(SEND_TIMEOUT, ended).await {
+        result?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -16,11 +16,13 @@ pub async fn catch_up_once(router: &RequestRouter) {
     router.readiness.mark_caught_up();
 }
 
-/// Switches accounts on or off for the whole cluster, as the settings of this node say.
+/// Switches accounts, the registry's authentication, on or off for the whole cluster, as the
+/// settings of this node say.
 pub async fn switch_accounts(router: &RequestRouter, accounts: &AccountsConfig) {
     while let Some(request) = switch_request(accounts) {
         let response = router.dispatch(request).await;
-        // If accounts were on already, the rows of this node may be too old to show it.
+        // If accounts were on already, the rows of this node may be too old to show it, so it
+        // catches up first.
         if response.status.is_success() && router.leader.catch_up().await {
             return router.readiness.mark_accounts_switched();
         }

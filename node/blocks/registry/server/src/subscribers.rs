@@ -2,6 +2,9 @@
 //!
 //! A change only marks a subscription as needing a push. So a slow client needs no queue, and gets
 //! the latest state.
+//!
+//! A *subject* is the service or configuration that changes, and an *interest* is what one client
+//! has asked to read of it.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

@@ -1,4 +1,7 @@
-//! The clients on this node that watch the instances of a service's providers.
+//! Passes changes of instances to the websockets on this node that watch them (`sockets.rs`).
+//!
+//! A client watches on behalf of a *consumer* service, and gets a frame for each change to an
+//! instance of its *providers*, the services that it calls.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -50,6 +53,7 @@ impl WatcherTable {
             return Ok(None);
         };
 
+        // The channel is effectively unbounded: `send` enforces `MAX_BACKLOG`.
         let (sender, updates) = mpsc::channel(Semaphore::MAX_PERMITS);
         self.watchers
             .lock()
@@ -94,7 +98,7 @@ impl WatcherTable {
         }
     }
 
-    /// Ends every watch: the clients connect again. Other connections check their rights.
+    /// Ends every watch: the clients connect again. Other connections check their rights again.
     pub fn end_all(&self) {
         self.access_changes.send_replace(());
         self.watchers.lock().clear();
@@ -109,12 +113,12 @@ impl WatcherTable {
             text,
         } in frames
         {
-            consumer_ids.iter().for_each(|service_id| {
+            for service_id in consumer_ids {
                 by_service
                     .entry((tenant, service_id))
                     .or_default()
-                    .push(text)
-            });
+                    .push(text);
+            }
         }
 
         let mut watchers = self.watchers.lock();
@@ -122,13 +126,10 @@ impl WatcherTable {
             if let Entry::Occupied(mut senders) =
                 watchers.entry((tenant.clone(), service_id.clone()))
             {
-                senders.get_mut().retain(|sender| {
-                    let backlog = sender.max_capacity() - sender.capacity();
-                    backlog < MAX_BACKLOG
-                        && texts
-                            .iter()
-                            .all(|text| sender.try_send(Bytes::clone(text)).is_ok())
-                });
+                // Dropping a sender ends its watch.
+                senders
+                    .get_mut()
+                    .retain(|sender| try_queue_frames(sender, &texts));
                 if senders.get().is_empty() {
                     senders.remove();
                 }
@@ -145,4 +146,16 @@ impl WatcherTable {
             }
         }
     }
+}
+
+/// Queues frames for a watcher. Returns `false` if it is too far behind, or has disconnected.
+fn try_queue_frames(sender: &mpsc::Sender<Bytes>, texts: &[&Bytes]) -> bool {
+    let backlog = sender.max_capacity() - sender.capacity();
+    if backlog >= MAX_BACKLOG {
+        return false;
+    }
+
+    texts
+        .iter()
+        .all(|text| sender.try_send(Bytes::clone(text)).is_ok())
 }

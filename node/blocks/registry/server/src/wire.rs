@@ -116,13 +116,13 @@ fn encode_headers<'a>(
 
 /// Decodes headers, skipping invalid ones.
 fn decode_headers(headers: Vec<wire::Header>) -> HeaderMap {
-    let header = |header: wire::Header| {
+    let decode_header = |header: wire::Header| {
         let name = HeaderName::from_bytes(header.name.as_bytes()).ok()?;
         Some((name, HeaderValue::from_bytes(&header.value).ok()?))
     };
 
     let mut decoded = HeaderMap::new();
-    for (name, value) in headers.into_iter().filter_map(header) {
+    for (name, value) in headers.into_iter().filter_map(decode_header) {
         decoded.append(name, value);
     }
     decoded

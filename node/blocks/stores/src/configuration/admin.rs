@@ -4,9 +4,9 @@
 //! nodes for their stores. Only a node with the Component has the key of an encrypted store, and it
 //! decrypts items only for operators.
 //!
-//! The history of an item is one row in a second bucket of its store. It has the changes that were
-//! made here. A value that an app has written over the state API enters the history when an
-//! operator replaces it.
+//! The history of an item is one row in a second bucket (a set of keys that is stored together) of
+//! its store. It has the changes that operators have made. A value that an app has written over the
+//! state API enters the history when an operator replaces it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -66,7 +66,11 @@ impl ItemStore {
             .find(|component| component.name == defined.name && component.encryption.is_some());
 
         Self {
-            key_component: component.filter(|_| may_decrypt).cloned(),
+            key_component: if may_decrypt {
+                component.cloned()
+            } else {
+                None
+            },
             defined,
         }
     }
@@ -118,7 +122,7 @@ impl ItemStore {
             },
             role,
         );
-        check_actor(&store.bucket("")).map_err(ApiError::bad_request)?;
+        check_actor(&store.item_bucket()).map_err(ApiError::bad_request)?;
         if store.is_locked() {
             let message = "the store is encrypted: ask the node of an app that has it, with the \
                        token of an operator";
@@ -132,6 +136,11 @@ impl ItemStore {
         self.defined.is_encrypted && self.key_component.is_none()
     }
 
+    /// The bucket of the items, which have no partition key.
+    fn item_bucket(&self) -> ActorKey {
+        self.bucket("")
+    }
+
     fn bucket(&self, partition_key: &str) -> ActorKey {
         StateBucket {
             namespace: self.defined.namespace.clone(),
@@ -142,6 +151,7 @@ impl ItemStore {
         .storage_key()
     }
 
+    /// Encrypts a value, if the store is encrypted.
     fn seal(&self, plain: Vec<u8>) -> Bytes {
         match self
             .key_component
@@ -161,7 +171,8 @@ impl ItemStore {
             .and_then(|store| store.encryption.as_ref())
         {
             Some(encryption) => encryption.open(&stored.value).ok().map(Bytes::from),
-            None => (!self.is_locked()).then(|| stored.value.clone()),
+            None if self.is_locked() => None,
+            None => Some(stored.value.clone()),
         }
     }
 
@@ -197,7 +208,7 @@ impl ItemStore {
         Ok(api
             .state
             .actors
-            .state(&self.bucket(""), key)
+            .state(&self.item_bucket(), key)
             .await?
             .and_then(|stored| self.text(&stored)))
     }
@@ -219,7 +230,8 @@ impl ItemStore {
         Ok((versions.unwrap_or_default(), row.map(|row| row.revision)))
     }
 
-    /// Sets or deletes an item, and then records that. The two rows may be in different partitions.
+    /// Sets or deletes an item, and then records that in its history. These are two writes, because
+    /// the two rows may be in different partitions.
     async fn change(
         &self,
         api: &ConfigurationApi,
@@ -239,7 +251,7 @@ impl ItemStore {
             None if previous.is_none() => return Err(no_item()),
             None => ActorOp::Delete { key: name },
         };
-        let written = Box::pin(api.state.actors.write(&self.bucket(""), vec![op], now)).await;
+        let written = Box::pin(api.state.actors.write(&self.item_bucket(), vec![op], now)).await;
         written.map_err(|error| common_error(&error).unwrap_or_else(|| read_failed(error)))?;
 
         let version = SettingVersion {
@@ -358,7 +370,7 @@ pub async fn items(
         }
 
         let store = ItemStore::new(api, defined.clone(), role);
-        let bucket = store.bucket("");
+        let bucket = store.item_bucket();
         if let Some(key) = request.key.as_deref() {
             let found = api
                 .state
@@ -371,10 +383,10 @@ pub async fn items(
             continue;
         }
 
-        let store_cursor = after
+        let after_key = after
             .as_ref()
-            .filter(|after| after[0] == defined.namespace && after[1] == defined.name);
-        let after_key = store_cursor.map(|after| after[2].as_str());
+            .filter(|[namespace, name, _]| *namespace == defined.namespace && *name == defined.name)
+            .map(|[_, _, key]| key.as_str());
         let (mut rows, has_more) = api
             .state
             .actors
@@ -389,7 +401,7 @@ pub async fn items(
             rows.iter()
                 .map(|row| truncate_value(store.setting_line(&row.key, &row.value))),
         );
-        if let Some(last) = rows.last().filter(|_| has_more) {
+        if has_more && let Some(last) = rows.last() {
             page.next = cursor_for(&last.key);
             break;
         }
@@ -525,15 +537,17 @@ fn with_version(mut versions: Vec<SettingVersion>, latest: SettingVersion) -> Ve
     versions.insert(0, latest);
 
     let mut bytes = 0;
-    let retained = versions
-        .iter()
-        .take(MAX_HISTORY_VERSIONS)
-        .take_while(|version| {
-            bytes += version.value.as_ref().map_or(0, String::len);
-            bytes <= MAX_HISTORY_BYTES
-        });
-    let retained = retained.count().max(1);
-    versions.truncate(retained);
+    let mut retained: usize = 0;
+    for version in versions.iter().take(MAX_HISTORY_VERSIONS) {
+        bytes += version.value.as_ref().map_or(0, String::len);
+        if bytes > MAX_HISTORY_BYTES {
+            break;
+        }
+        retained += 1;
+    }
+
+    // The latest version stays, however large it is.
+    versions.truncate(retained.max(1));
     versions
 }
 

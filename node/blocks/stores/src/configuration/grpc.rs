@@ -68,6 +68,7 @@ async fn subscribe(api: &ConfigurationApi, body: Bytes) -> Response<Body> {
     };
 
     let (changes, receiver) = mpsc::channel(MAX_BUFFERED_CHANGES);
+    // The first message only tells the app the id of its subscription.
     let first = SubscribeConfigurationResponse {
         id: watch.id.clone(),
         ..SubscribeConfigurationResponse::default()

@@ -4,10 +4,10 @@
 //! write them with `callboard config set`, and apps over the state API, with the name of the
 //! configuration store.
 //!
-//! A subscription reads the items twice a second, so it continues when another node becomes their
-//! owner. It reads them page by page, and keeps only their keys and etags. If the app refuses a
-//! change, the subscription forgets the item's etag after a delay. So the app gets the item again,
-//! with the value that it has then.
+//! A subscription polls the items twice a second, so it keeps working when another node becomes
+//! their owner. It reads them page by page, and keeps only their keys and etags. If the app refuses
+//! a change, the subscription forgets the item's etag after a delay. So the app gets the item
+//! again, with the value that it has then.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
@@ -68,7 +68,11 @@ struct ItemPage {
 impl ItemPage {
     /// Returns the key after which the next page begins, or `None` for the last page.
     fn next_cursor(&self) -> Option<&String> {
-        self.items.keys().next_back().filter(|_| self.has_more)
+        if self.has_more {
+            self.items.keys().next_back()
+        } else {
+            None
+        }
     }
 }
 
@@ -102,7 +106,8 @@ pub async fn get(
 
 /// Logs a warning if the store is empty, once per store.
 ///
-/// Guides for Dapr put the items into Redis, which this node never reads.
+/// Guides for Dapr put the items into Redis, which this node never reads. A user who follows them
+/// would wonder where the items are.
 async fn warn_if_empty(api: &ConfigurationApi, store: &StateComponent) {
     let is_first_check = api
         .subscriptions
@@ -183,8 +188,15 @@ async fn read_page(
     let values = if keys.is_empty() {
         state::read_page(&api.state, component, after).await
     } else {
-        let result =
-            state::get_bulk(&api.state, store, keys.to_vec(), 0, &RequestMetadata::new()).await;
+        let default_parallelism = 0;
+        let result = state::get_bulk(
+            &api.state,
+            store,
+            keys.to_vec(),
+            default_parallelism,
+            &RequestMetadata::new(),
+        )
+        .await;
         result.map(|values| (values, false))
     };
     let (values, has_more) = values.map_err(|error| {
@@ -195,28 +207,25 @@ async fn read_page(
         }
     })?;
 
-    let items = values
-        .into_iter()
-        .filter_map(|BulkItem { key, result: value }| match value {
-            Ok(value) => Some(Ok((key, parse_item(value?, component.is_redis())))),
-            Err(reason) => Some(Err(to_error(&reason))),
-        });
-    Ok(ItemPage {
-        items: items.collect::<Result<_, _>>()?,
-        has_more,
-    })
+    let mut items = BTreeMap::new();
+    for BulkItem { key, result } in values {
+        if let Some(value) = result.map_err(|reason| to_error(&reason))? {
+            items.insert(key, parse_item(value, component.is_redis()));
+        }
+    }
+    Ok(ItemPage { items, has_more })
 }
 
 /// Converts a stored value into an item.
 ///
-/// If the stored JSON is a string, its text is the item's value. For Redis, a version may follow:
-/// `101||2`.
+/// If the stored JSON is a string, its text is the item's value. If the Component's type is Redis,
+/// a version may follow: `101||2`.
 fn parse_item(stored: FoundValue, is_redis: bool) -> StoredItem {
     let text = serde_json::from_slice::<String>(&stored.data);
     let text = text.unwrap_or_else(|_| String::from_utf8_lossy(&stored.data).into_owned());
-    let (value, version) = match text.split_once("||").filter(|_| is_redis) {
-        Some((value, version)) => (value.to_owned(), version.to_owned()),
-        None => (text, String::new()),
+    let (value, version) = match text.split_once("||") {
+        Some((value, version)) if is_redis => (value.to_owned(), version.to_owned()),
+        Some(_) | None => (text, String::new()),
     };
 
     StoredItem {
@@ -238,17 +247,18 @@ fn find_store(api: &ConfigurationApi, store: &str) -> Result<Arc<StateComponent>
         .cloned();
 
     found.ok_or_else(|| {
-        let (code, reason, message) = match resources.configuration_stores.is_empty() {
-            true => (
+        let (code, reason, message) = if resources.configuration_stores.is_empty() {
+            (
                 ApiCode::ConfigurationStoreNotConfigured,
                 "DAPR_CONFIGURATION_STORE_NOT_CONFIGURED",
                 "configuration stores not configured".to_owned(),
-            ),
-            false => (
+            )
+        } else {
+            (
                 ApiCode::ConfigurationStoreNotFound,
                 "DAPR_CONFIGURATION_STORE_NOT_FOUND",
                 format!("configuration store {store} not found"),
-            ),
+            )
         };
         ApiError::new(code, message).with_details(vec![ErrorDetail::Reason(reason, Vec::new())])
     })
@@ -436,8 +446,8 @@ impl RefusedItems {
         self.0.remove(key);
     }
 
-    /// Makes the next comparison find the items whose retry is due, including deleted ones. No
-    /// stored etag is empty.
+    /// Makes the next comparison report the items whose retry is due, including deleted ones. It
+    /// sets their known etags to the empty string, which never matches a stored etag.
     fn forget_etags(&self, known_etags: &mut BTreeMap<String, String>, now: Instant) {
         let due = self.0.iter().filter(|(_, (_, retry_at))| *retry_at <= now);
         known_etags.extend(due.map(|(key, _)| (key.clone(), String::new())));
@@ -450,6 +460,7 @@ fn diff_page(
     after: Option<&str>,
     page: ItemPage,
 ) -> Vec<(String, ConfigurationItem)> {
+    // A known key that lies in the range of this page, but is not on it, has been deleted.
     let range = (
         after.map_or(Bound::Unbounded, Bound::Excluded),
         Bound::Unbounded,
@@ -483,10 +494,10 @@ pub fn unsubscribe(api: &ConfigurationApi, store: &str, id: &str) -> bool {
     let is_known = open
         .get(id)
         .is_some_and(|subscription| subscription.store == store);
-    let ended = if is_known { open.remove(id) } else { None };
-    ended
-        .inspect(|subscription| subscription.ended.cancel())
-        .is_some()
+    if is_known && let Some(subscription) = open.remove(id) {
+        subscription.ended.cancel();
+    }
+    is_known
 }
 
 /// Subscribes an app that gets each change by `POST /configuration/{store}/{key}`. Returns the

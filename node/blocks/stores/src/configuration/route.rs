@@ -1,4 +1,4 @@
-//! The HTTP routes and the gRPC methods of the configuration API. Pure code.
+//! The HTTP routes and the gRPC methods of the configuration API.
 
 use callboard_handler::large_requests::ParsedPart;
 use callboard_handler::path::{ApiVersion, RouteError, unescape};
@@ -89,10 +89,10 @@ fn match_configuration(
     method: &Method,
     rest: &str,
 ) -> Result<Option<ConfigurationRoute>, RouteError> {
-    let Some(rest) = rest
-        .strip_prefix("configuration/")
-        .filter(|_| *method == Method::GET)
-    else {
+    if *method != Method::GET {
+        return Ok(None);
+    }
+    let Some(rest) = rest.strip_prefix("configuration/") else {
         return Ok(None);
     };
 

@@ -1,4 +1,5 @@
-//! The open subscriptions to configuration items.
+//! Tracks the open subscriptions to configuration items, to limit their number and to end one by
+//! its id.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -15,7 +16,8 @@ pub struct ConfigurationSubscriptions {
     pub(crate) open: Mutex<HashMap<String, OpenSubscription>>,
     /// Cancelled when the node closes its servers. New subscriptions are then refused.
     closing: CancellationToken,
-    /// The stores in which the app has found nothing. Only stores from the resource files have an
+    /// The stores in which the app has found nothing, so that the warning about an empty store is
+    /// logged only once. The set stays small, because only stores from the resource files get an
     /// entry.
     pub(crate) checked_stores: Mutex<BTreeSet<String>>,
 }

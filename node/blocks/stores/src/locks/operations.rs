@@ -1,12 +1,13 @@
-//! Distributed locks. A lock is a value in the built-in store: the name of the lock's owner. It
-//! expires with the lock.
+//! Takes, prolongs and releases distributed locks. A lock is a value in the built-in store that
+//! holds the name of the lock's owner, and has the lock's duration as its TTL.
 //!
 //! A write may take longer than its lock lasts, for example while the log has no majority. So the
 //! node reads the lock back and measures the time since the write began. It grants the lock only if
 //! both show that it has not expired.
 //!
-//! The fencing token of a lock is the revision of its last write, so each grant has a higher one
-//! than the one before. Source: Kleppmann, "How to do distributed locking", 2016.
+//! The fencing token of a lock, with which a resource can reject a former holder, is the revision
+//! of its last write. So each grant has a higher one than the one before. Source: Kleppmann, "How
+//! to do distributed locking", 2016.
 
 use std::time::Duration;
 
@@ -120,7 +121,9 @@ pub async fn lock(
         match lock.write(expected_revision).await {
             Ok(()) => writes += 1,
             Err(error) if !is_conflict(&error) => return Err(acquire_error(writes, &error)),
+            // The lock had to be free, and is taken.
             Err(_) if expected_revision.is_none() => return Ok(LockResponse::Refused),
+            // The lock has changed or expired since it was read.
             Err(_) => continue,
         }
 
@@ -130,7 +133,9 @@ pub async fn lock(
             .map_err(|error| acquire_error(writes, &error))?;
         let elapsed = clock::monotonic().saturating_since(started_at);
         written_revision = own_revision(read_revision, elapsed, ttl);
-        if let Some(token) = written_revision.filter(|_| may_grant(elapsed, ttl, writes)) {
+        if let Some(token) = written_revision
+            && may_grant(elapsed, ttl, writes)
+        {
             return Ok(LockResponse::Granted { token });
         }
     }
@@ -150,14 +155,14 @@ fn own_revision(read_revision: Option<u64>, elapsed: Duration, ttl: Duration) ->
 
 /// Whether the lock may be granted after `writes` writes, the last of which began `elapsed` ago.
 ///
-/// If the first write has used up much of the TTL, the node writes the lock again, so that the app
-/// gets the time that it requested.
+/// If the first write has used up a quarter of the TTL or more, the node writes the lock again, so
+/// that the app gets the time that it requested.
 fn may_grant(elapsed: Duration, ttl: Duration, writes: usize) -> bool {
     elapsed < if writes == 1 { ttl / 4 } else { ttl }
 }
 
 /// Builds the error for a request that has written its lock `writes` times. After a write the app
-/// may have the lock.
+/// may have the lock, so the outcome is unknown.
 fn acquire_error(writes: usize, error: &Error) -> ApiError {
     const CONTEXT: &str = "failed to try acquiring lock";
     match writes {
@@ -176,7 +181,7 @@ struct RequestedLock<'a> {
 }
 
 impl RequestedLock<'_> {
-    /// Reads the revision of the stored lock. Returns `None` if the lock is free or has another
+    /// Reads the revision of the stored lock. Returns `None` if the lock is free or has a different
     /// owner.
     async fn revision(&self) -> Result<Option<u64>, Error> {
         let stored = self.api.actors.state(&self.bucket, self.resource).await?;
@@ -253,15 +258,16 @@ fn resolve_bucket(
 ) -> Result<ActorKey, ApiError> {
     let resources = api.node.resources.current();
     let Some(component) = resources.locks.iter().find(|lock| lock.name == store) else {
-        return Err(match resources.locks.is_empty() {
-            true => ApiError::new(
+        return Err(if resources.locks.is_empty() {
+            ApiError::new(
                 ApiCode::LockStoreNotConfigured,
                 "lock store is not configured",
-            ),
-            false => ApiError::new(
+            )
+        } else {
+            ApiError::new(
                 ApiCode::LockStoreNotFound,
                 format!("lock store {store} not found"),
-            ),
+            )
         });
     };
 

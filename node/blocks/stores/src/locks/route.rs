@@ -1,4 +1,4 @@
-//! The HTTP routes and the gRPC methods of the lock API. Pure code.
+//! The HTTP routes and the gRPC methods of the lock API.
 
 use callboard_handler::large_requests::ParsedPart;
 use callboard_handler::path::{ApiVersion, RouteError, unescape};

@@ -1,4 +1,4 @@
-//! The secrets API, with which apps read from the secret stores.
+//! Reads secrets for the HTTP and gRPC handlers, as far as the app's Configuration resource allows.
 
 use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
@@ -109,14 +109,12 @@ fn check_store_exists(resources: &Resources, store: &str) -> Result<(), ApiError
         return Err(ApiError::new(ApiCode::SecretStoreNotConfigured, message));
     }
 
-    match resources.secrets.names().any(|(name, _)| name == store) {
-        true => Ok(()),
-        false => {
-            let message = resources.secrets.with_hint(
-                store,
-                &format!("failed finding secret store with key {store}"),
-            );
-            Err(ApiError::new(ApiCode::SecretStoreNotFound, message))
-        }
+    if !resources.secrets.names().any(|(name, _)| name == store) {
+        let message = resources.secrets.with_hint(
+            store,
+            &format!("failed finding secret store with key {store}"),
+        );
+        return Err(ApiError::new(ApiCode::SecretStoreNotFound, message));
     }
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! The HTTP routes and the gRPC methods of the secrets API. Pure code.
+//! The HTTP routes and the gRPC methods of the secrets API.
 
 use callboard_handler::large_requests::ParsedPart;
 use callboard_handler::path::{ApiVersion, RouteError, strip_keyed_prefix, unescape};
@@ -21,13 +21,17 @@ pub struct SecretRoute {
 
 impl DaprRoute for SecretRoute {
     fn find(method: &Method, version: ApiVersion, path: &str) -> Result<Option<Self>, RouteError> {
-        path.strip_prefix("secrets/")
-            .filter(|_| version == ApiVersion::Stable)
-            .map_or(Ok(None), |rest| match_secret(method, rest))
+        match path.strip_prefix("secrets/") {
+            Some(rest) if version == ApiVersion::Stable => match_secret(method, rest),
+            Some(_) | None => Ok(None),
+        }
     }
 
     fn find_verbatim(method: &Method, path: &str) -> Result<Option<Self>, RouteError> {
-        strip_keyed_prefix(path, "secrets/", 1).map_or(Ok(None), |rest| match_secret(method, rest))
+        match strip_keyed_prefix(path, "secrets/", 1) {
+            Some(rest) => match_secret(method, rest),
+            None => Ok(None),
+        }
     }
 
     fn class(&self) -> &'static RequestClass {

@@ -13,9 +13,9 @@ use crate::metrics::ComponentCalls;
 #[derive(Clone)]
 pub struct StateApi {
     pub(crate) node: HandlerContext,
-    /// Routes reads and writes to the owner of a bucket.
+    /// Routes reads and writes to the owner of the partition that has their keys.
     pub(crate) actors: Actors,
-    /// Builds the events of an outbox.
+    /// Builds the events that a transaction publishes through Dapr's outbox.
     pub(super) pubsub: PubsubApi,
     pub(crate) component_metrics: Arc<ComponentCalls>,
     /// Whether the `partitionBy` of each store fits its values.
@@ -23,7 +23,8 @@ pub struct StateApi {
 }
 
 impl StateApi {
-    /// Creates the API. It counts its operations in `component_metrics`, and registers those metrics.
+    /// Creates the API. It counts its operations in `component_metrics`, and registers those
+    /// metrics.
     pub fn new(
         node: HandlerContext,
         actors: Actors,

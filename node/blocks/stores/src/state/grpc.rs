@@ -57,14 +57,16 @@ pub async fn dispatch(api: &StateApi, method: StateRpc, call: UnaryCall<'_>) -> 
 
 async fn get(api: &StateApi, request: GetStateRequest) -> Result<GetStateResponse, ApiError> {
     let found = operations::get(api, &request.store_name, &request.key, &request.metadata).await?;
-    Ok(found.map_or_else(GetStateResponse::default, |found| {
-        let metadata = expiry_metadata(&found);
-        GetStateResponse {
-            data: found.data,
-            etag: found.etag,
-            metadata,
-        }
-    }))
+    let Some(found) = found else {
+        return Ok(GetStateResponse::default());
+    };
+
+    let metadata = expiry_metadata(&found);
+    Ok(GetStateResponse {
+        data: found.data,
+        etag: found.etag,
+        metadata,
+    })
 }
 
 async fn get_bulk(

@@ -41,6 +41,7 @@ async fn try_handle(
 
     // Metadata in the query replaces that in the body.
     let query_metadata: Vec<_> = query.metadata().collect();
+    // Each item gets a copy of that metadata, which counts against the node's memory limit.
     let reserve_copies_for = |items| {
         reserve_metadata_copies(
             query_metadata.iter().map(|(name, value)| (name, value)),
@@ -85,9 +86,9 @@ async fn try_handle(
             let mut items = items::parse_items(&body).map_err(ApiError::malformed)?;
 
             let _copies = reserve_copies_for(items.len())?;
-            items.iter_mut().for_each(|item| {
-                item.metadata = with_query_metadata(std::mem::take(&mut item.metadata))
-            });
+            for item in &mut items {
+                item.metadata = with_query_metadata(std::mem::take(&mut item.metadata));
+            }
             operations::save(api, &store, items).await?;
         }
         StateCall::Delete { key } => {

@@ -1,5 +1,8 @@
-//! A cache of the layout that this node last read from the common bucket of each state store.
-//! `operations/layout.rs` has the rule.
+//! Caches whether the stored values of each state store fit its `partitionBy` setting, so that most
+//! requests need no extra read.
+//!
+//! That shows in the store's *common bucket*, its keys without a partition key: it holds either the
+//! values (`prefix`) or only a mark (`key`). `operations/layout.rs` has the rule.
 
 use std::collections::BTreeMap;
 

@@ -1,12 +1,14 @@
 //! The operations of the state API: keys of a state store that belong to no actor.
 //!
-//! The HTTP API, too, passes requests as messages of the gRPC API. All changes of a request in one
-//! bucket are one command, so they take effect together or not at all. Conditions on etags are
-//! checked when the log applies the command. Reads are always linearizable, whatever consistency
-//! the request specifies.
+//! The HTTP API, too, passes requests as messages of the gRPC API. A *bucket* is the set of keys
+//! with the same store, key prefix and partition key, and lies in one partition. All changes of a
+//! request in one bucket are one command, so they take effect together or not at all. Conditions on
+//! etags are checked when the log applies the command. Reads are always linearizable, whatever
+//! consistency the request specifies.
 //!
 //! The store's `partitionBy` chooses the bucket of a key for which the request names none. `layout`
-//! refuses a setting that does not fit the stored values.
+//! refuses a setting that does not fit the stored values. `changes` builds the command, `outbox`
+//! adds the events of a transaction, and `errors` has Dapr's errors.
 
 mod changes;
 mod errors;
@@ -44,7 +46,8 @@ pub type RequestMetadata = HashMap<String, String>;
 
 /// The metadata entry that puts keys into a bucket of their own.
 const PARTITION_KEY: &str = "partitionKey";
-/// How many keys are read at a time for one request. Each may have a large value.
+/// How many keys are read at a time for one request. The number is small, because each may have a
+/// large value.
 const MAX_CONCURRENT_READS: usize = 10;
 /// How many buckets of one request are written at a time.
 const MAX_CONCURRENT_WRITES: usize = 64;
@@ -107,14 +110,15 @@ async fn read(
         .await
         .map_err(|error| operation.to_api_error(store, &error))?;
 
+    // The value may be missing only because `partitionBy` has changed.
     if value.is_none() && explicit_partition_key(metadata).is_none() {
         Box::pin(layout::check_missing(api, store, operation)).await?;
     }
     decode_value(store, value).map_err(|reason| operation.error(store, reason))
 }
 
-/// Returns the values in the order of the keys. If one value cannot be decrypted or does not fit,
-/// only its item has an error.
+/// Returns the values in the order of the keys. If one value cannot be decrypted or does not fit in
+/// the response, only its item has an error.
 pub async fn get_bulk(
     api: &StateApi,
     store: &str,
@@ -142,8 +146,9 @@ async fn read_bulk(
     parallelism: i64,
     metadata: &RequestMetadata,
 ) -> Result<Vec<BulkItem>, ApiError> {
-    keys.iter()
-        .try_for_each(|key| errors::check_key(store, key))?;
+    for key in &keys {
+        errors::check_key(store, key)?;
+    }
     if keys.len() > limits::MAX_OPS {
         return Err(ApiError::bad_request(format_args!(
             "{} keys are asked for, the limit is {}",
@@ -235,6 +240,7 @@ pub async fn save(api: &StateApi, store: &str, items: Vec<StateItem>) -> Result<
 
 pub async fn delete(api: &StateApi, store: &str, item: StateItem) -> Result<(), ApiError> {
     let key = item.key.clone();
+    // Deleting this reserved key is how a user takes an empty store back to `partitionBy: prefix`.
     if key == BY_KEY_MARK {
         return Box::pin(layout::delete_mark(api, &*errors::find_store(api, store)?)).await;
     }
@@ -280,6 +286,7 @@ pub async fn transact(
         return Err(errors::too_many_operations(component, operations.len()));
     }
 
+    // Each operation gets a copy of the metadata, which counts against the node's memory limit.
     let _copies = reserve_metadata_copies(metadata.iter(), operations.len())?;
     inherit_metadata(&mut operations, metadata);
 
@@ -365,8 +372,10 @@ fn transaction_changes(
 
 /// Returns the error for queries, which no store supports.
 pub fn query_error(api: &StateApi, store: &str) -> ApiError {
-    errors::find_store(api, store)
-        .map_or_else(|unknown| unknown, |store| errors::query_unsupported(&store))
+    match errors::find_store(api, store) {
+        Ok(store) => errors::query_unsupported(&store),
+        Err(unknown_store) => unknown_store,
+    }
 }
 
 /// Commits the changes with one command per bucket. Most requests have only one bucket, and those

@@ -1,4 +1,4 @@
-//! The HTTP routes and the gRPC methods of the state API. Pure code.
+//! The HTTP routes and the gRPC methods of the state API.
 
 use std::borrow::Cow;
 
@@ -58,7 +58,10 @@ impl DaprRoute for StateRoute {
     }
 
     fn find_verbatim(method: &Method, path: &str) -> Result<Option<Self>, RouteError> {
-        strip_keyed_prefix(path, "state/", 1).map_or(Ok(None), |rest| match_state(method, rest))
+        match strip_keyed_prefix(path, "state/", 1) {
+            Some(rest) => match_state(method, rest),
+            None => Ok(None),
+        }
     }
 
     fn class(&self) -> &'static RequestClass {

@@ -1,5 +1,8 @@
 //! Turns each action of a worker into a history event and a message. A worker's response is
 //! untrusted input: it cannot choose its source app, leave its namespace, or exceed a limit.
+//!
+//! A worker is the app's SDK, which runs the workflow code; an action is what that code asks for,
+//! such as an activity, a timer or a child. Messages to other instances wait in the outbox.
 
 use std::collections::BTreeSet;
 
@@ -52,11 +55,12 @@ pub(crate) struct ActionRecorder<'a> {
     /// The size of everything but the history.
     other_bytes: usize,
     messages: Vec<OutboxRow>,
+    /// The ids of the tasks whose target is invalid or forbidden, each with its failure.
     unreachable: Vec<(i32, TaskFailureDetails)>,
 }
 
 impl<'a> ActionRecorder<'a> {
-    /// Creates a recorder. `reserved_bytes` is the number of bytes that the instance needs besides
+    /// Creates a recorder. `reserved_bytes` is what the instance needs besides
     /// history and outbox.
     pub fn new(
         scope: &'a mut InstanceScope,
@@ -122,9 +126,9 @@ impl<'a> ActionRecorder<'a> {
         );
         check_limit("apps with open tasks", apps.len(), MAX_APPS)?;
 
-        self.messages
-            .into_iter()
-            .for_each(|row| self.scope.outbox.push(row));
+        for row in self.messages {
+            self.scope.outbox.push(row);
+        }
         Ok(self.unreachable)
     }
 
@@ -433,6 +437,7 @@ fn start_operation(
     }))
 }
 
+/// Returns the router inside an activity or child action, used if the action has no outer one.
 fn inner_router(action: &Action) -> Option<TaskRouter> {
     if let Action::ScheduleTask(wire::ScheduleTaskAction { router, .. })
     | Action::CreateChildWorkflow(wire::CreateChildWorkflowAction { router, .. }) = action

@@ -1,10 +1,11 @@
-//! The mark of a corrupt instance: one row in a companion.
+//! The mark of a corrupt workflow instance: one row in a *companion*, a separate storage key in the
+//! instance's partition.
 //!
 //! Corruption shows only when the rows of an instance are read. The mark keeps that finding, so the
-//! problem outlives a restart and follows its partition. A mark is a hint, and the rows decide: no
-//! request is refused because of it.
+//! problem that operators see outlives a restart and follows its partition. A mark is only a hint:
+//! no request is refused because of it.
 //!
-//! These texts are part of the disk format: a golden vector checks them.
+//! The string constants below are part of the disk format: a golden vector checks them.
 
 use callboard_machine::partition::ActorOp;
 use callboard_types::{ActorKey, Timestamp, companion_storage_key};

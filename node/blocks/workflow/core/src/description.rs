@@ -1,5 +1,8 @@
-//! Describes what an instance has done, and what it waits for. An instance that has not ended
-//! always waits for something.
+//! Describes for operators what a workflow instance has done, and what it waits for.
+//!
+//! An instance that has not ended always waits for something. A *turn* is one replay of its history
+//! by a worker. It is *stalled* if the workers' code or message size limit does not fit that
+//! history.
 
 use callboard_proto::taskhub::history_event::EventType;
 use callboard_proto::taskhub::{HistoryEvent, OrchestrationStatus, WorkflowState};
@@ -124,6 +127,7 @@ impl InstanceDescription {
             });
         }
 
+        // No task is open, so only an external event can move the workflow on.
         if waits.is_empty() && !has_ended {
             let reason = WaitReason::Event {
                 name: None,
@@ -173,6 +177,7 @@ impl InstanceDescription {
                 app: app.clone(),
                 id: id.clone(),
             };
+            // While a message to the child is pending, its start may not have arrived.
             let has_started = self
                 .waits
                 .binary_search_by(|other| other.reason.cmp(&delivery))
@@ -191,10 +196,8 @@ fn non_task_waits(execution: &Execution) -> Vec<InstanceWait> {
         waits.push(InstanceWait { reason, since });
     };
 
-    if let Some(event) = meta
-        .stalls
-        .last()
-        .filter(|_| meta.status() == OrchestrationStatus::Stalled)
+    if meta.status() == OrchestrationStatus::Stalled
+        && let Some(event) = meta.stalls.last()
         && let Some(EventType::ExecutionStalled(stall)) = &event.event_type
     {
         add(
@@ -231,11 +234,13 @@ fn task_wait(task: &HistoryEvent) -> Option<InstanceWait> {
         }
     } else if let Some(EventType::TimerCreated(timer)) = &task.event_type {
         let at = from_wire(timer.fire_at);
-        let event = |name: &str| WaitReason::Event {
-            name: Some(name.to_owned()),
-            until: (at < NEVER).then_some(at),
-        };
-        awaited_event(timer).map_or(WaitReason::Timer { at }, event)
+        match awaited_event(timer) {
+            Some(name) => WaitReason::Event {
+                name: Some(name.to_owned()),
+                until: (at < NEVER).then_some(at),
+            },
+            None => WaitReason::Timer { at },
+        }
     } else {
         child_address(task).map(|child| WaitReason::Child {
             app: child.app,

@@ -1,4 +1,5 @@
-//! Makes and reads the events of a history.
+//! Helpers that build and classify the protobuf events of a workflow's history, and convert their
+//! timestamps.
 
 use callboard_policy::workflow::ACCESS_DENIED;
 use callboard_proto::Timestamp as WireTime;

@@ -1,7 +1,10 @@
 //! One run of a workflow, from its start to its end or to a continue-as-new.
 //!
-//! An accepted event waits in the inbox until a turn moves it into the history. Suspension and
-//! termination change the status at once, so they need no worker.
+//! An accepted event waits in the inbox until a turn, which is one replay by a worker, moves it
+//! into the history. Suspension and termination change the status at once, so they need no worker.
+//!
+//! A *task* is an activity, a timer or a child, and is *open* until it has a result. An execution
+//! *stalls* if the workers' code or message size limit does not fit its history.
 
 use std::time::Duration;
 
@@ -27,7 +30,8 @@ use crate::rows::{self, CorruptInstance, InstanceAddress, InstanceMeta, Instance
 use crate::scope::InstanceScope;
 use crate::worker_response::version_conflict;
 
-/// The times of events rise, unless the clock was set back by more than this.
+/// How far event times may run ahead of the clock in order to keep rising. If the clock is set back
+/// by more, they follow it.
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(60);
 /// How many stalls an execution remembers.
 const MAX_STALLS: usize = 8;
@@ -45,11 +49,11 @@ pub struct Execution {
     /// their results only show which activities need not run again.
     pub(crate) inbox: Vec<HistoryEvent>,
     pub(crate) inbox_bytes: usize,
-    /// How many events at the beginning of the inbox are in its rows as they are here.
+    /// How many leading events of the inbox are already stored, and need not be written again.
     pub(crate) stored_inbox: usize,
-    /// How many events at the beginning of the history are in its rows as they are here.
+    /// How many leading events of the history are already stored, and need not be written again.
     pub(crate) stored_history: usize,
-    /// The time of the turn that a worker has, and how many events of the inbox it has got.
+    /// The turn that a worker is running: its time, and how many events of the inbox it was given.
     pub(crate) turn: Option<(Timestamp, usize)>,
 }
 
@@ -72,7 +76,8 @@ impl Execution {
         };
         let meta: InstanceMeta = rows::decode(meta)?;
 
-        // A replay of a history without its last steps would run their activities again.
+        // Missing rows count as corruption: a replay of a history without its last steps would run
+        // their activities again.
         let is_complete =
             rows::numbered_rows(rows, rows::HISTORY).count() as u64 == meta.history_rows;
         let start = past
@@ -97,8 +102,9 @@ impl Execution {
         execution.stored_history = past.len();
         execution.stored_inbox = inbox.len();
 
-        past.into_iter()
-            .for_each(|event| execution.history.push(event));
+        for event in past {
+            execution.history.push(event);
+        }
         for event in inbox {
             if let EventRole::ResultOf(id) = role(&event) {
                 execution.history.close(id);
@@ -237,10 +243,10 @@ impl Execution {
             .as_ref()
             .filter(|parent| parent.app_id() != &*scope.key.app)
         {
-            router.target_app_id = Some(std::mem::replace(
-                &mut router.source_app_id,
-                parent.app_id().to_owned(),
-            ));
+            // The start has come from the parent's app to this one.
+            let child_app =
+                std::mem::replace(&mut router.source_app_id, parent.app_id().to_owned());
+            router.target_app_id = Some(child_app);
         }
 
         let mut execution = Self::empty(&scope.key, meta, start.clone(), propagated);
@@ -306,7 +312,8 @@ impl Execution {
         self.inbox.push(event);
     }
 
-    /// Begins a turn in the history, with the first events of the inbox.
+    /// Records the beginning of a turn in the history, followed by the first `count` events of the
+    /// inbox.
     pub(crate) fn move_inbox_to_history(
         &mut self,
         time: Timestamp,
@@ -336,7 +343,7 @@ impl Execution {
         );
     }
 
-    /// Takes an external event, a suspension or its end. Returns whether it has an effect.
+    /// Takes an external event, a suspension or a resumption. Returns whether it has an effect.
     pub(crate) fn signal(
         &mut self,
         scope: &InstanceScope,
@@ -406,9 +413,10 @@ impl Execution {
             is_same_kind && target_app(task) == result.app
         });
 
-        is_from_target
-            && result.execution_id == self.id()
-            && self.resolve_task(scope, result.task_id, result.output, result.failure)
+        if !is_from_target || result.execution_id != self.id() {
+            return false;
+        }
+        self.resolve_task(scope, result.task_id, result.output, result.failure)
     }
 
     /// Closes a task with its result. Returns `false` if the task was not open.
@@ -420,10 +428,14 @@ impl Execution {
         failure: Option<TaskFailureDetails>,
     ) -> bool {
         let was_open = self.history.close(id);
-        let Some(task) = self.history.action(id).filter(|_| was_open) else {
+        if !was_open {
+            return false;
+        }
+        let Some(task) = self.history.action(id) else {
             return false;
         };
         if is_terminal(self.status()) {
+            // No worker will read this result, so record only that the task is done.
             self.accept(scope.now, result_event(task, None, None), None);
             return true;
         }
@@ -485,7 +497,8 @@ impl Execution {
         };
         let stall = EventType::ExecutionStalled(stall);
 
-        // The size changes with each result, and recording it would hide a conflict of versions.
+        // A stall for size does not replace an existing stall: its description changes with each
+        // result, and would hide a version conflict.
         let is_known = reason == wire::StalledReason::PayloadSizeExceeded
             || self
                 .meta
@@ -498,9 +511,8 @@ impl Execution {
 
         let time = self.tick(now);
         self.meta.stalls.push(event(time, stall));
-        self.meta
-            .stalls
-            .drain(..self.meta.stalls.len().saturating_sub(MAX_STALLS));
+        let excess = self.meta.stalls.len().saturating_sub(MAX_STALLS);
+        self.meta.stalls.drain(..excess);
         self.meta.set_status(Status::Stalled);
         true
     }

@@ -1,5 +1,8 @@
-//! Distinguishes a child from an unrelated instance with the same id, and decides which executions
-//! a request reaches.
+//! The rules between parent and child workflows: which execution a request may reach, and how a
+//! termination spreads.
+//!
+//! Instance ids can be reused, so the id of a child may by now belong to an unrelated instance. A
+//! parent's requests therefore name its execution, and reach only what that has started.
 
 use callboard_proto::taskhub::{ExecutionTerminatedEvent, OrchestrationStatus as Status};
 
@@ -86,15 +89,16 @@ pub(crate) fn terminate_children(
     output: Option<String>,
 ) {
     let mut all_children = parent.children();
-    // A child with an invalid name has never started, and no wake-up can name its app.
+    // Skip children with an invalid key: they have never started, and no wake-up (see `keys`) could
+    // name their app.
     all_children.retain(|child| {
         InstanceKey::new(scope.key.namespace.clone(), &*child.app, &*child.id)
             .check()
             .is_ok()
     });
 
-    // Each app has a row of its own, which ends together with its wake-up. If one commit cannot
-    // hold these, all share a row.
+    // Each app gets an outbox row of its own, which is deleted together with its wake-up. If that
+    // is too much for one commit, all apps share a row.
     let mut groups: Vec<_> = all_children
         .chunk_by(|child, next| child.app == next.app)
         .collect();

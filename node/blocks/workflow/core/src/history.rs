@@ -1,4 +1,5 @@
-//! The events of past turns, and the tasks that have no result yet.
+//! The history of a workflow: the events of past turns (replays by a worker), and the *open* tasks,
+//! which are the activities, timers and children without a result.
 //!
 //! The events are kept in the request for the worker, so a turn copies none of them. All else is
 //! derived from them, one event at a time: an instance that is loaded again has the same open
@@ -31,6 +32,7 @@ pub(crate) struct ExecutionHistory {
     /// The timeouts of waits for events, by the event's uppercase name. The inbox does not change
     /// them.
     timeouts: BTreeSet<(String, i32)>,
+    /// The names of the code patches that past turns have recorded, in order.
     patches: Vec<String>,
 }
 
@@ -65,6 +67,7 @@ impl ExecutionHistory {
         &self.patches
     }
 
+    /// The history that was propagated to this execution at its start.
     pub fn inherited(&self) -> Option<&PropagatedHistory> {
         self.request.propagated_history.as_ref()
     }
@@ -93,7 +96,8 @@ impl ExecutionHistory {
             let Some(EventType::TimerCreated(timer)) = &task.event_type else {
                 return None;
             };
-            Some((from_wire(timer.fire_at), task.event_id)).filter(|(due, _)| *due < NEVER)
+            let due = from_wire(timer.fire_at);
+            (due < NEVER).then_some((due, task.event_id))
         })
     }
 
@@ -126,13 +130,14 @@ impl ExecutionHistory {
                     .flat_map(|version| version.patches.clone()),
             );
         } else if let Some(EventType::ExecutionCompleted(end)) = &event.event_type {
-            // Code that succeeds may have called activities without waiting for them.
+            // Code that succeeds may have called activities without waiting for them, and those
+            // must still run. All other tasks are abandoned.
             let has_succeeded = end.workflow_status() == OrchestrationStatus::Completed;
-            self.open = self
-                .open_activities()
-                .filter(|_| has_succeeded)
-                .map(|task| task.event_id)
-                .collect();
+            self.open = if has_succeeded {
+                self.open_activities().map(|task| task.event_id).collect()
+            } else {
+                BTreeSet::new()
+            };
         }
 
         self.bytes += event.encoded_len();
@@ -147,11 +152,12 @@ impl ExecutionHistory {
             .cloned();
         if let Some(timeout) = oldest {
             self.timeouts.remove(&timeout);
-            self.close(timeout.1);
+            let (_, timer_id) = timeout;
+            self.close(timer_id);
         }
     }
 
-    /// Keeps only the first events.
+    /// Keeps only the first `length` events, and rebuilds the indexes from them.
     pub fn truncate(&mut self, length: usize) {
         let request = Arc::unwrap_or_clone(std::mem::take(&mut self.request));
         *self = Self::new(
@@ -160,11 +166,9 @@ impl ExecutionHistory {
             request.propagated_history,
         );
 
-        request
-            .past_events
-            .into_iter()
-            .take(length)
-            .for_each(|event| self.push(event));
+        for event in request.past_events.into_iter().take(length) {
+            self.push(event);
+        }
     }
 
     /// Returns the request for a turn. Drop it before the next change, which would copy the history
@@ -187,8 +191,8 @@ impl ExecutionHistory {
         turn.version.as_ref()?.name.as_deref()
     }
 
-    /// Returns the history that a task sees: the events up to its own, or all events without a
-    /// task.
+    /// Returns the history that a task sees: the events up to its own, or all events if `task` is
+    /// `None`.
     pub fn propagate(
         &self,
         app: &str,

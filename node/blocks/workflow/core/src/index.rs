@@ -1,13 +1,14 @@
-//! The search index: one empty row for each instance, in a companion.
+//! The search index of workflow instances: one empty row for each, in a *companion*, a separate
+//! storage key in the instance's partition.
 //!
 //! Instances with the same status, app and name form a *group*, in which the newest comes first. A
 //! search seeks to each group that it wants, so it finds one failed instance among a million at
 //! once. An entry moves only when the status changes.
 //!
-//! An entry is a hint, and the instance decides: a restore over existing instances leaves their
-//! former entries behind.
+//! An entry is only a hint, to be checked against the instance: a restore over existing instances
+//! leaves their former entries behind.
 //!
-//! These texts are part of the disk format: a golden vector checks them.
+//! The keys built here are part of the disk format: a golden vector checks them.
 
 use bytes::Bytes;
 use callboard_machine::partition::ActorOp;
@@ -54,16 +55,10 @@ pub fn changes(
         value: Bytes::new(),
         expires_at: None,
     };
-    let steps = [
-        (
-            before,
-            ActorOp::Delete {
-                key: ENTRY_KEY.to_owned(),
-            },
-        ),
-        (after, put),
-    ];
-    steps
+    let delete = ActorOp::Delete {
+        key: ENTRY_KEY.to_owned(),
+    };
+    [(before, delete), (after, put)]
         .into_iter()
         .filter_map(|(entry, op)| Some((entry?.companion_key(key), op)))
         .collect()

@@ -3,6 +3,11 @@
 //! Each call changes the instance in memory. [`WorkflowInstance::commit`] then gives all changes as
 //! one entry for the log. There is no rollback: if that entry fails, the owner drops the instance
 //! and loads it again.
+//!
+//! Two kinds of reminders keep an instance going: a *wake-up* for each app that it has work for,
+//! and one *alarm* for the next thing that is due without a worker. Messages to other instances
+//! wait in the *outbox*. *Receipts* are the ids of applied requests, by which repeats are
+//! recognised.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -124,7 +129,8 @@ impl WorkflowInstance {
         if let Some(termination) = change.termination.take() {
             let response = self.change(change, now)?;
             if response == ChangeResponse::Done {
-                // The termination is also sent on its own, and gets its response then.
+                // Ignore the result: the attached termination is also sent on its own, and gets its
+                // response then.
                 let _ = self.change(*termination, now);
             }
             return Ok(response);
@@ -134,7 +140,8 @@ impl WorkflowInstance {
             .execution()
             .is_some_and(|execution| execution.meta.start_request == change.id);
         if is_repeated_start && change.child_task().is_some() && self.scope.outbox.count() == 0 {
-            // A restore may have taken the parent back to the time before it got the result.
+            // Report again: a restore may have taken the parent back to the time before it got the
+            // result.
             self.update_execution(now, |execution, scope| execution.report_end(scope));
         }
         if is_repeated_start || self.receipts.ids.contains(&change.id) {
@@ -209,7 +216,7 @@ impl WorkflowInstance {
 
     /// Takes the result of an activity or a child, if the task waits for it.
     pub fn finish_task(&mut self, result: TaskResult, now: Timestamp) {
-        // The result shows that the start has arrived.
+        // A child's result proves that its start has arrived, so that message can leave the outbox.
         let child = result.child_id.clone().map(|id| InstanceAddress {
             app: result.app.clone(),
             id,
@@ -256,7 +263,8 @@ impl WorkflowInstance {
         }
     }
 
-    /// Takes the wake-up for the workers of an app. Returns whether the instance has work for them.
+    /// Handles the wake-up for the workers of an app. Returns whether the instance has work for
+    /// them.
     pub fn on_wake_up(&mut self, app: &str) -> bool {
         self.scope.outbox.resume();
         self.stored.wake_ups.contains(app)
@@ -325,9 +333,11 @@ impl WorkflowInstance {
         let needs_retry = outbox.pending().any(|(target, row)| {
             needs_alarm(&key.app, target, row) || self.drops_if_app_absent(&row.change)
         });
-        self.retry_at = outbox
-            .retry_time(now)
-            .and_then(|next| self.retry_at.or(needs_retry.then_some(next)));
+        match outbox.retry_time(now) {
+            None => self.retry_at = None,
+            Some(next) if needs_retry && self.retry_at.is_none() => self.retry_at = Some(next),
+            Some(_) => {}
+        }
         let is_gone = self.execution.is_none() && outbox.count() == 0;
 
         let mut commit = InstanceCommit {
@@ -370,7 +380,9 @@ impl WorkflowInstance {
             .filter_map(|(target, row)| awaited_app(&key.app, target, row))
             .collect();
         if let Some(execution) = &self.execution {
-            apps.extend(execution.needs_turn().then_some(&*key.app));
+            if execution.needs_turn() {
+                apps.insert(&*key.app);
+            }
             apps.extend(execution.open_activities().map(|(_, app)| app));
         }
         apps.into_iter().map(str::to_owned).collect()
@@ -397,10 +409,11 @@ impl WorkflowInstance {
     /// Returns when retention purges the instance. It waits for the outbox, so that operators see
     /// an instance whose messages do not arrive.
     fn purge_time(&self) -> Option<Timestamp> {
-        let meta = &self
-            .execution()
-            .filter(|_| self.scope.outbox.count() == 0)?
-            .meta;
+        if self.scope.outbox.count() > 0 {
+            return None;
+        }
+
+        let meta = &self.execution()?.meta;
         let retention = meta.retention?.for_status(meta.status())?;
         Some(Timestamp(meta.updated).saturating_add(retention.max(MIN_RETENTION)))
     }
@@ -422,11 +435,12 @@ impl WorkflowInstance {
         change: impl FnOnce(&mut Execution, &mut InstanceScope) -> bool,
     ) {
         self.scope.now = now;
-        if self
-            .execution
-            .as_mut()
-            .is_some_and(|execution| change(execution, &mut self.scope))
-        {
+        let Some(execution) = &mut self.execution else {
+            return;
+        };
+
+        let has_effect = change(execution, &mut self.scope);
+        if has_effect {
             self.uncommitted = Uncommitted::Step;
         }
     }
@@ -504,7 +518,9 @@ impl WorkflowInstance {
         change: &InstanceChange,
         signal: EventType,
     ) -> Result<(), InstanceRefusal> {
-        if target_execution(&mut self.execution, change)?.signal(&self.scope, signal)? {
+        let execution = target_execution(&mut self.execution, change)?;
+        let has_effect = execution.signal(&self.scope, signal)?;
+        if has_effect {
             self.receipts.add(change.id);
             self.uncommitted = Uncommitted::Step;
         }

@@ -1,10 +1,11 @@
-//! The names of instances, and the keys of their rows and wake-ups.
+//! The names of workflow instances, and the keys of their rows and wake-ups.
 //!
-//! An instance is an actor of a reserved type. While it has work for a worker, it has a *wake-up*:
-//! a reminder of a companion whose type names the worker's app. So the owner can leave all work for
-//! an absent app on disk.
+//! An instance is an actor of a reserved type. While it has work for a worker, it has a *wake-up*.
+//! That is a reminder of a *companion*: a separate storage key in the instance's partition, whose
+//! actor type here names the worker's app. So the owner can leave all work for an absent app on
+//! disk.
 //!
-//! These texts are part of the disk format: golden vectors check them.
+//! The keys built here are part of the disk format: golden vectors check them.
 
 use std::sync::Arc;
 

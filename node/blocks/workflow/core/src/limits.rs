@@ -1,4 +1,5 @@
-//! The limits of one instance. With them, each step fits into one command of the log.
+//! The limits of one workflow instance. They ensure that each atomic change of it fits into one
+//! command of the log.
 
 /// The maximum number of events in one execution.
 pub const MAX_EVENTS: usize = 100_000;

@@ -1,4 +1,5 @@
-//! The notes that an instance sends to a node of its app, which turns them into spans and metrics.
+//! Notes: records of the finished phases of a workflow. The owner of an instance sends them to a
+//! node of the instance's app, which turns them into spans and metrics.
 
 use callboard_proto::taskhub::{ExecutionStartedEvent, TraceContext};
 use serde::{Deserialize, Serialize};
@@ -31,7 +32,7 @@ pub enum NoteSubject {
     Execution {
         /// The number of its last status.
         status: i32,
-        /// The beginning of its failure's message.
+        /// The message of its failure, truncated.
         error: Option<String>,
     },
 }
@@ -51,6 +52,7 @@ pub struct ExecutionSpan {
 impl ExecutionSpan {
     /// Reads the span from an execution's start event. Returns `None` unless its trace is sampled.
     pub(crate) fn from_start(start: &ExecutionStartedEvent) -> Option<Self> {
+        // A W3C `traceparent` is `version-trace-parent-flags`.
         let mut parts = start
             .parent_trace_context
             .as_ref()?
@@ -84,6 +86,7 @@ impl ExecutionSpan {
     /// Makes the execution the first span of a new trace. Otherwise an endless workflow would have
     /// an endless trace.
     pub(crate) fn begin_trace(start: &mut ExecutionStartedEvent, trace: u128) {
+        // A span that is its own parent marks the root of a trace.
         let span = trace as u64;
         start.parent_trace_context = Some(TraceContext {
             trace_parent: traceparent(trace, span),

@@ -1,5 +1,6 @@
-//! Messages to other instances. A message is stored with the step that sends it, and deleted when
-//! its target has it.
+//! Messages from one workflow instance to others. A message is stored in the same commit as its
+//! cause, and deleted when its target has it. Until then, reminders send it again: the instance's
+//! *alarm* after a delay, or a *wake-up* once the target's app has a worker.
 //!
 //! Each target gets its messages one after another, so a termination never overtakes the start of a
 //! child. Targets do not wait for each other. A message may arrive twice, and the target recognises
@@ -23,7 +24,7 @@ use crate::rows::{
     row_key,
 };
 
-/// A message is sent again when it is twice as old, within these bounds.
+/// The delay before a retry equals the age of the message, within these bounds.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
@@ -53,11 +54,11 @@ pub enum MessageOutcome {
 /// Returns the operation that the policy of another app must allow for this message. As in Dapr, a
 /// parent has no more rights than its app.
 pub fn required_permission(change: &InstanceChange) -> Option<WorkflowOperation> {
-    match change
-        .operation
-        .as_ref()
-        .filter(|_| !change.is_from_operator)?
-    {
+    if change.is_from_operator {
+        return None;
+    }
+
+    match change.operation.as_ref()? {
         InstanceOperation::Start(_) => Some(WorkflowOperation::Schedule),
         InstanceOperation::Rerun(_) => Some(WorkflowOperation::Rerun),
         InstanceOperation::Raise(_) => Some(WorkflowOperation::Raise),
@@ -69,11 +70,18 @@ pub fn required_permission(change: &InstanceChange) -> Option<WorkflowOperation>
     }
 }
 
+#[derive(Debug)]
+struct QueuedOutboxRow {
+    row: OutboxRow,
+    /// How many targets have not received it.
+    remaining_targets: usize,
+}
+
 /// The undelivered messages of an instance, with a queue for each target.
 #[derive(Debug, Default)]
 pub(crate) struct InstanceOutbox {
-    /// The messages by number, each with the count of targets that have not received it.
-    rows: BTreeMap<u64, (OutboxRow, usize)>,
+    /// The messages by number.
+    rows: BTreeMap<u64, QueuedOutboxRow>,
     next_number: u64,
     bytes: usize,
     /// The numbers of the messages for each target, in order. No queue is empty.
@@ -125,7 +133,11 @@ impl InstanceOutbox {
         self.next_number = number.wrapping_add(1);
         self.bytes += row.encoded_len();
         self.changed.insert(number);
-        self.rows.insert(number, (row, remaining_targets));
+        let queued = QueuedOutboxRow {
+            row,
+            remaining_targets,
+        };
+        self.rows.insert(number, queued);
     }
 
     /// All messages, once for each target that has not received them.
@@ -134,11 +146,12 @@ impl InstanceOutbox {
             .queues
             .iter()
             .flat_map(|(target, queue)| queue.iter().map(move |number| (target, number)));
-        queued.filter_map(|(target, number)| Some((target, &self.rows.get(number)?.0)))
+        queued.filter_map(|(target, number)| Some((target, &self.rows.get(number)?.row)))
     }
 
     pub fn first_for(&self, target: &InstanceAddress) -> Option<&InstanceChange> {
-        Some(&self.rows.get(self.queues.get(target)?.front()?)?.0.change)
+        let number = self.queues.get(target)?.front()?;
+        Some(&self.rows.get(number)?.row.change)
     }
 
     /// Takes the first message of a ready target. A child's start carries the termination behind
@@ -154,10 +167,11 @@ impl InstanceOutbox {
             .queues
             .get(&target)?
             .iter()
-            .filter_map(|number| Some(&self.rows.get(number)?.0.change));
+            .filter_map(|number| Some(&self.rows.get(number)?.row.change));
         let mut change = queued.next()?.clone();
 
         if change.child_task().is_some() {
+            // Of all messages, only a termination of children names the parent's execution.
             change.termination = queued
                 .next()
                 .filter(|next| next.parent_execution.is_some())
@@ -185,12 +199,12 @@ impl InstanceOutbox {
             self.ready.insert(target.clone());
         }
 
-        let Some((row, remaining_targets)) = self.rows.get_mut(&number) else {
+        let Some(queued) = self.rows.get_mut(&number) else {
             return;
         };
-        *remaining_targets -= 1;
-        if *remaining_targets == 0 {
-            self.bytes -= row.encoded_len();
+        queued.remaining_targets -= 1;
+        if queued.remaining_targets == 0 {
+            self.bytes -= queued.row.encoded_len();
             self.rows.remove(&number);
             self.changed.insert(number);
         }
@@ -208,6 +222,7 @@ impl InstanceOutbox {
         self.ready.append(&mut self.paused);
     }
 
+    /// Makes all targets ready, including those whose message was in flight.
     pub fn restart(&mut self) {
         self.paused.clear();
         self.ready = self.queues.keys().cloned().collect();
@@ -215,11 +230,12 @@ impl InstanceOutbox {
 
     /// When to try again, by the age of the latest message.
     pub fn retry_time(&self, now: Timestamp) -> Option<Timestamp> {
-        let (_, (latest, _)) = self.rows.last_key_value()?;
-        let age = now.saturating_since(Timestamp(latest.created));
+        let (_, latest) = self.rows.last_key_value()?;
+        let age = now.saturating_since(Timestamp(latest.row.created));
         Some(now.saturating_add(age.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)))
     }
 
+    /// Appends the operations that store the changes since the last call.
     pub fn write(&mut self, ops: &mut Vec<ActorOp>) {
         debug_assert!(
             self.rows.is_empty() || !self.queues.is_empty(),
@@ -229,7 +245,7 @@ impl InstanceOutbox {
         for number in std::mem::take(&mut self.changed) {
             let key = row_key(OUTBOX, number);
             ops.push(match self.rows.get(&number) {
-                Some((row, _)) => ActorOp::Upsert {
+                Some(QueuedOutboxRow { row, .. }) => ActorOp::Upsert {
                     key,
                     value: row.encode_to_vec().into(),
                     expires_at: None,
@@ -247,6 +263,7 @@ pub(crate) fn awaited_app<'a>(
     target: &'a InstanceAddress,
     row: &OutboxRow,
 ) -> Option<&'a str> {
+    // The targets are sorted by app.
     let has_one_app = row.targets.first()?.app == row.targets.last()?.app;
     (has_one_app && target.app != source_app && required_permission(&row.change).is_some())
         .then_some(target.app.as_str())

@@ -1,4 +1,4 @@
-//! Why an instance refuses a request. The texts are Dapr's, because its SDKs compare them.
+//! Why a workflow instance refuses a request. The texts are Dapr's, because its SDKs compare them.
 
 use std::fmt::Display;
 
@@ -34,13 +34,13 @@ pub enum InstanceRefusalKind {
     AlreadyExists = 3,
     /// The instance has not ended.
     NotCompleted = 4,
-    /// A stalled instance takes only forced requests.
+    /// The instance is stalled, because no worker can replay it, and takes only forced requests.
     Stalled = 5,
     /// The inbox or the owner's memory is full. The caller may try again.
     Busy = 6,
     /// An access policy forbids the request.
     Denied = 7,
-    /// The id belongs to another execution than the sender has seen.
+    /// The id belongs to a different execution than the sender has seen.
     Replaced = 8,
     /// The rows of the instance cannot be loaded. The only change that it takes is a forced purge.
     Corrupt = 9,

@@ -1,5 +1,7 @@
-//! The requests of clients, workers and other instances to an instance. The outbox stores these
-//! messages, so a tag never changes its meaning.
+//! The requests of clients, workers and other instances to a workflow instance.
+//!
+//! Requests between instances are stored in the sender's outbox, so a protobuf tag must never
+//! change its meaning.
 
 use std::time::Duration;
 
@@ -25,13 +27,14 @@ pub struct InstanceChange {
     /// the child's id.
     #[prost(string, optional, tag = "3")]
     pub parent_execution: Option<String>,
-    /// The setting of the instance's app, if a node of that app sends the request.
+    /// The retention setting of the instance's app, if a node of that app sends the request.
     #[prost(message, optional, tag = "4")]
     pub retention: Option<RetentionTimes>,
     /// The requested operation.
     #[prost(oneof = "InstanceOperation", tags = "5, 6, 7, 8, 9, 10, 11, 12")]
     pub operation: Option<InstanceOperation>,
-    /// What the sender has seen of the instance. A start and a result ignore it.
+    /// What the sender has seen of the instance. A result ignores it, and a start checks it only
+    /// against the execution that it would replace.
     #[prost(message, optional, tag = "13")]
     pub precondition: Option<InstancePrecondition>,
     /// Whether an operator has sent it. No access policy then restricts the request, or the
@@ -96,13 +99,13 @@ impl InstanceChange {
     }
 }
 
-/// The response to a request that is not refused. It counts only after the next commit.
+/// The response to a request that is not refused. It may be sent only after the next commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChangeResponse {
     /// The request has taken effect, or needs none.
     Done,
-    /// The start would replace an execution that has children. The sender must check them, and
-    /// repeat the request. So no instance ever waits for another one.
+    /// The start would replace an execution that has children. The sender must check that none of
+    /// them runs, and repeat the request. So no instance ever waits for another one.
     CheckChildren,
 }
 
@@ -207,11 +210,8 @@ impl RetentionTimes {
             (OrchestrationStatus::Failed, self.failed),
             (OrchestrationStatus::Terminated, self.terminated),
         ];
-        times
-            .into_iter()
-            .find(|(end, _)| *end == status)?
-            .1
-            .map(Duration::from_millis)
+        let (_, millis) = times.into_iter().find(|(end, _)| *end == status)?;
+        millis.map(Duration::from_millis)
     }
 }
 

@@ -1,5 +1,5 @@
-//! A rerun: a new instance that has the history of an ended one up to a task, and runs that task
-//! again. The earlier tasks that had no result at that point run again, too.
+//! A rerun: a new workflow instance that has the history of an ended one up to a task, and runs
+//! that task again. The earlier tasks that had no result at that point run again, too.
 
 use std::collections::BTreeSet;
 
@@ -133,6 +133,7 @@ pub(crate) fn begin(
     };
 
     let mut execution = Execution::begin(scope, start, None);
+    // `begin` has queued a start event, but the copied history brings its own.
     execution.inbox.clear();
     execution.inbox_bytes = 0;
     execution.meta.first_turn = Some(scope.now.0);
@@ -153,7 +154,8 @@ pub(crate) fn begin(
         .map(|task| task.event_id)
         .collect();
     let now = scope.now;
-    let mut recorder = ActionRecorder::new(scope, &mut execution.history, now, 0);
+    let reserved_bytes = 0;
+    let mut recorder = ActionRecorder::new(scope, &mut execution.history, now, reserved_bytes);
     let launched = open
         .into_iter()
         .try_for_each(|id| recorder.launch(id))

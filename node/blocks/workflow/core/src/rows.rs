@@ -1,4 +1,4 @@
-//! The rows of an instance. They are protocol buffers, and a test pins their bytes.
+//! The stored rows of a workflow instance. They are protocol buffers, and a test pins their bytes.
 //!
 //! ```text
 //!   meta           InstanceMeta. The instance exists as long as this row does
@@ -74,7 +74,8 @@ pub struct InstanceMeta {
     /// Whether a turn is due even if the inbox is empty.
     #[prost(bool, tag = "10")]
     pub needs_turn: bool,
-    /// The latest stalls. They are not in the history, because older workers fail on them.
+    /// The latest stalls: times when no worker could continue the execution. They are not in the
+    /// history, because older workers fail on them.
     #[prost(message, repeated, tag = "11")]
     pub stalls: Vec<HistoryEvent>,
     /// The app's latest retention setting that has reached the instance.
@@ -101,7 +102,8 @@ impl InstanceMeta {
         }
     }
 
-    /// Returns the keys of the rows for [`Self::state_from`], in the order in which to read them.
+    /// Returns the keys of the rows for [`Self::state_from`], in the order in which to read them:
+    /// the row with the final event, if it has ended, and then the row with the start.
     pub fn state_keys(&self) -> Vec<String> {
         let end = is_terminal(self.status())
             .then(|| row_key(HISTORY, self.history_rows.saturating_sub(1)));
@@ -131,10 +133,10 @@ impl InstanceMeta {
         start: &ExecutionStartedEvent,
         last: Option<&HistoryEvent>,
     ) -> WorkflowState {
-        let last = last
-            .filter(|_| is_terminal(self.status()))
-            .and_then(|event| event.event_type.as_ref());
-        let end = if let Some(EventType::ExecutionCompleted(end)) = last {
+        let last = last.and_then(|event| event.event_type.as_ref());
+        let end = if is_terminal(self.status())
+            && let Some(EventType::ExecutionCompleted(end)) = last
+        {
             Some(end)
         } else {
             None
@@ -209,8 +211,8 @@ pub(crate) struct RequestReceipts {
 impl RequestReceipts {
     pub fn add(&mut self, id: u64) {
         self.ids.push(id);
-        self.ids
-            .drain(..self.ids.len().saturating_sub(MAX_RECEIPTS));
+        let excess = self.ids.len().saturating_sub(MAX_RECEIPTS);
+        self.ids.drain(..excess);
     }
 }
 

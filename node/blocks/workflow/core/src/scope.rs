@@ -1,4 +1,7 @@
-//! The state that all executions of an instance share: its key, time, random numbers and outbox.
+//! The state that all executions of a workflow instance share: its key, time, random numbers, and
+//! the outbox of messages to other instances.
+//!
+//! The time and the seed are passed in, so that the state machine stays deterministic.
 
 use callboard_proto::taskhub::{self as wire, TaskFailureDetails, TaskRouter};
 use callboard_types::Timestamp;
@@ -18,6 +21,7 @@ pub(crate) struct InstanceScope {
     pub now: Timestamp,
     pub seed: u128,
     pub outbox: InstanceOutbox,
+    /// The records for spans and metrics since the last commit.
     pub notes: Vec<ExecutionNote>,
 }
 
@@ -27,7 +31,8 @@ impl InstanceScope {
         xxh3_128(&self.seed.to_le_bytes())
     }
 
-    /// Builds an outbox message. It is forced, because its sender cannot react to a refusal.
+    /// Builds an outbox message. It applies whatever the target's status, because its sender cannot
+    /// react to a refusal.
     pub fn message(
         &mut self,
         targets: Vec<InstanceAddress>,

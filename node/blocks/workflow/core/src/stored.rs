@@ -1,7 +1,9 @@
-//! The stored state of an instance, and the operations that bring it up to date.
+//! The stored state of a workflow instance, and the operations that bring it up to date.
 //!
-//! A commit is the difference between the instance in memory and what is stored. No rule writes a
-//! row or sets a reminder by itself, so no rule can forget one.
+//! A commit is the difference between the instance in memory and what is stored. No transition
+//! writes a row or sets a reminder by itself, so none can forget one. The reminders are the
+//! *alarm*, for the next thing that is due, and a *wake-up* for each app that the instance has work
+//! for.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -69,6 +71,7 @@ pub(crate) struct StoredInstance {
     /// The execution whose propagated history is stored.
     propagated_execution: Option<String>,
     receipts: RequestReceipts,
+    /// Whether the row of the receipts may have an expiry, which the next commit must update.
     receipts_may_expire: bool,
     pub wake_ups: BTreeSet<String>,
     pub alarm: StoredAlarm,
@@ -84,9 +87,11 @@ impl StoredInstance {
             index: execution.map(|execution| execution.meta.index_entry()),
             history_rows: numbered_rows(rows, HISTORY).count() as u64,
             inbox_rows: numbered_rows(rows, INBOX).count() as u64,
-            propagated_execution: execution
-                .filter(|_| rows.contains_key(PROPAGATED_KEY))
-                .map(|current| current.id().to_owned()),
+            propagated_execution: if rows.contains_key(PROPAGATED_KEY) {
+                execution.map(|current| current.id().to_owned())
+            } else {
+                None
+            },
             receipts,
             receipts_may_expire: execution.is_none(),
             ..Self::default()
@@ -104,10 +109,10 @@ impl StoredInstance {
             .as_ref()
             .and_then(|current| Some((current.id(), current.history.inherited()?)));
         if inherited.map(|(id, _)| id) != self.propagated_execution.as_deref() {
-            ops.push(inherited.map_or_else(
-                || delete(PROPAGATED_KEY),
-                |(_, row)| upsert(PROPAGATED_KEY, row, None),
-            ));
+            ops.push(match inherited {
+                Some((_, row)) => upsert(PROPAGATED_KEY, row, None),
+                None => delete(PROPAGATED_KEY),
+            });
             self.propagated_execution = inherited.map(|(id, _)| id.to_owned());
         }
 
@@ -132,6 +137,7 @@ impl StoredInstance {
             execution.meta.history_rows = self.history_rows;
             ops.push(upsert(META_KEY, &execution.meta, None));
         } else {
+            // Writing no events deletes all their rows.
             write_events(HISTORY, &[], &mut 0, &mut self.history_rows, ops);
             write_events(INBOX, &[], &mut 0, &mut self.inbox_rows, ops);
             ops.push(delete(META_KEY));
@@ -195,8 +201,8 @@ impl StoredInstance {
     }
 }
 
-/// Adds one row with the events after the `stored_events` ones. If none is stored, that row replaces all
-/// `row_count`.
+/// Adds one row with the events after the first `stored_events`, and updates both counts. If none
+/// is stored, or there are too many rows, one row with all events replaces the others.
 fn write_events(
     prefix: &str,
     events: &[HistoryEvent],

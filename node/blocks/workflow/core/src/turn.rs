@@ -1,4 +1,5 @@
-//! A turn: a worker replays the history with the events of the inbox, and responds with actions.
+//! A turn of a workflow: a worker (the app's SDK) replays the history with the events of the inbox,
+//! and responds with actions.
 //!
 //! A replay has no effect, so a turn may begin before its events are durable, and may be given up
 //! at any time.
@@ -58,6 +59,7 @@ pub(crate) fn finish(
     }
 
     let mut version = response.version.take().unwrap_or_default();
+    // Record only the patches that are new in this turn.
     version.patches.drain(..execution.history.patches().len());
     let bytes = execution.bytes() + version.encoded_len();
     if let Err(over) = check_limit("bytes in its history", bytes, MAX_INSTANCE_BYTES) {
@@ -114,7 +116,8 @@ fn apply_actions(
             MAX_EVENTS,
         )?;
         // The message to the parent is a second copy.
-        let copies = 1 + usize::from(execution.start.parent_instance.is_some());
+        let is_child = execution.start.parent_instance.is_some();
+        let copies = if is_child { 2 } else { 1 };
         reserved_bytes += completion.encoded_len() * copies;
     }
 

@@ -1,5 +1,6 @@
 //! Inspects a worker's response as a whole: whether it ends the execution, and whether the worker's
-//! code fits the history.
+//! code fits the history. It fits if it has the workflow's version, and reports the *patches*
+//! (named changes of the code) of earlier turns in the same order.
 
 use callboard_proto::taskhub::workflow_action::WorkflowActionType as Action;
 use callboard_proto::taskhub::{self as wire, WorkflowAction};
@@ -51,10 +52,12 @@ pub(crate) fn version_conflict(
         .version
         .as_ref()
         .map_or(&[][..], |version| &version.patches);
-    (!patches.starts_with(past_patches)).then(|| {
-        let [past, current] = [past_patches, patches].map(|patches| patches.join(", "));
-        let description =
-            format!("Patch mismatch. History patches: [{past}], current patches: [{current}]. ");
-        (wire::StalledReason::PatchMismatch, description)
-    })
+    if patches.starts_with(past_patches) {
+        return None;
+    }
+
+    let [past, current] = [past_patches, patches].map(|patches| patches.join(", "));
+    let description =
+        format!("Patch mismatch. History patches: [{past}], current patches: [{current}]. ");
+    Some((wire::StalledReason::PatchMismatch, description))
 }

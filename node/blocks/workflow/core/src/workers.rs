@@ -1,4 +1,5 @@
-//! The rules for workers: the SDKs inside apps, which replay turns and run activities.
+//! The rules for workers: the SDKs inside apps, which replay turns and run activities. Each worker
+//! holds a gRPC *stream* to its node, and an *item* is one turn or activity sent over it.
 //!
 //! | type | what it decides |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Decides whether an app may use the instances of another app of its namespace.
+//! Decides whether an app may use the workflow instances of another app of its namespace.
 //!
 //! Only the nodes of the target app have its policies, so one of them decides. If none responds,
 //! nothing is allowed. No response is cached: a changed policy counts from the next call. The node

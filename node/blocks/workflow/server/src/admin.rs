@@ -1,5 +1,8 @@
-//! Workflows for operators. No access policy applies to an operator, who may also terminate a
-//! stalled instance.
+//! The handlers of the cluster API for workflows, which the CLI and the console call.
+//!
+//! No access policy applies to an operator, who may also terminate a stalled instance. `timeline`
+//! presents a history, `waiting` says what an instance waits for, and `times` parses the times in
+//! requests.
 
 use callboard_actors::admin::errors::read_failed;
 use callboard_actors::admin::namespaces::choose_namespace;
@@ -160,10 +163,10 @@ fn statuses_to_purge(
 /// A parameter is invalid, the instance does not exist, or its owner does not respond.
 pub async fn details(api: &WorkflowApi, request: GetWorkflow) -> Result<WorkflowDetails, ApiError> {
     let key = instance_key(api, request.namespace, request.app, request.id)?;
-    let first: usize = request
-        .after
-        .map_or(Ok(0), |text| text.parse())
-        .map_err(|_| invalid_cursor())?;
+    let first: usize = match request.after {
+        Some(cursor) => cursor.parse().map_err(|_| invalid_cursor())?,
+        None => 0,
+    };
     let description = api.workflows.describe(&key).await.map_err(api_error)?;
 
     let workers = api.workflows.workers().directory().borrow().clone();
@@ -313,7 +316,7 @@ pub async fn rerun(
     let input = json_payload(input)?;
     let event_id = match request.step {
         Some(step) => step,
-        // Some SDKs count from 0, and some from 1.
+        // Look the first step up, because some SDKs count from 0, and some from 1.
         None => timeline::first_step(&api.workflows.history(&key).await.map_err(api_error)?)
             .unwrap_or_default(),
     };
@@ -360,7 +363,8 @@ async fn search(
     statuses: Vec<WorkflowPhase>,
 ) -> Result<SearchPage<FoundInstance>, ApiError> {
     let now = clock::wall();
-    // A search for an app finds what a purge with the same filter deletes.
+    // With an app, default to this node's namespace, so that a listing shows exactly what a purge
+    // with the same filter deletes.
     let default_namespace = filter
         .app
         .is_some()

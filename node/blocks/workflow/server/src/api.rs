@@ -1,4 +1,5 @@
-//! The workflow API of Dapr, and the task hub that the clients and workers of its SDKs call.
+//! The workflow API of Dapr, and the task hub: the gRPC service of Durable Task that the clients
+//! and workers of its SDKs call.
 //!
 //! ```text
 //!   route       the HTTP routes, the gRPC methods, and their admission rules
@@ -60,13 +61,16 @@ impl DaprApi for WorkflowApi {
         }
 
         // The address links the responses of a worker to its streams.
-        if let Some(client) = client.filter(|_| method.class().pool == RequestPool::Workers) {
+        if let Some(client) = client
+            && method.class().pool == RequestPool::Workers
+        {
             extensions.insert(client);
         }
     }
 
     fn on_unauthenticated(&self, _method: WorkflowRpc, extensions: &Extensions) {
-        // Behind a proxy, an unauthenticated client may share the connection of a worker.
+        // Behind a proxy, an unauthenticated client may share the connection of a worker. Its
+        // refused request must not count as a lost result of that worker.
         taskhub::settle_upload(extensions);
     }
 

@@ -1,4 +1,4 @@
-//! Sends requests to the owners of instances, for clients and for outboxes.
+//! Sends requests to the owners of workflow instances, on behalf of clients and of other instances.
 //!
 //! Operations on a whole tree of instances run here, one instance at a time. An instance never
 //! waits for another one, so a parent and its child cannot block each other.
@@ -26,7 +26,8 @@ use crate::protocol::{InstanceCall, InstanceReply, WorkflowOwnerRequest, Workflo
 
 /// How many instances of a tree are read or purged concurrently.
 const MAX_CONCURRENT_VISITS: usize = 16;
-/// How many awaited children a description checks. Lost ones move up when the others end.
+/// How many awaited children a description checks for a lost result. Later children get checked
+/// once earlier ones have ended.
 const MAX_CHECKED_CHILDREN: usize = 16;
 /// How many times a start checks the children of the instance that it replaces. Another start can
 /// come first each time.
@@ -121,11 +122,11 @@ impl InstanceClient {
     /// Sends a change to an instance, and returns after the commit.
     pub async fn change(&self, key: &InstanceKey, mut change: InstanceChange) -> Result<(), Error> {
         for _ in 0..REPLACE_ATTEMPTS {
-            if !self
+            let must_check_children = self
                 .call(key, WorkflowOwnerRequest::Change(Box::new(change.clone())))
                 .await?
-                .check_children
-            {
+                .check_children;
+            if !must_check_children {
                 return Ok(());
             }
 
@@ -164,13 +165,12 @@ impl InstanceClient {
             retain_purgeable(&mut levels, access).await?;
         }
 
-        // Children are first, so that a repetition finds those that are left. But a parent that
-        // runs would start more.
+        // A normal purge deletes children first, so that a retry still finds those that are left. A
+        // forced one begins at the root, because a running parent would start more.
         if purge.insistence() == Insistence::Normal {
-            levels
-                .iter()
-                .flatten()
-                .try_for_each(|member| InstanceRefusal::check_ended(member.status))?;
+            for member in levels.iter().flatten() {
+                InstanceRefusal::check_ended(member.status)?;
+            }
             levels.reverse();
         }
 
@@ -192,15 +192,17 @@ impl InstanceClient {
         }
     }
 
+    /// Purges one instance, and returns 1, or 0 if it is already gone.
     async fn purge_member(
         &self,
         member: &TreeMember,
         purge: &InstanceChange,
     ) -> Result<u32, Error> {
         let mut change = purge.clone();
-        change
-            .precondition
-            .take_if(|_| member.parent_execution.is_some());
+        if member.parent_execution.is_some() {
+            // The precondition describes only the root.
+            change.precondition = None;
+        }
         change.parent_execution.clone_from(&member.parent_execution);
 
         match self
@@ -253,9 +255,9 @@ impl InstanceClient {
                     {
                         continue;
                     }
-                    execution.check_precondition(
-                        root_precondition.filter(|_| parent_execution.is_none()),
-                    )?;
+                    if parent_execution.is_none() {
+                        execution.check_precondition(root_precondition)?;
+                    }
 
                     let execution_id = execution.id().to_owned();
                     for child in execution.children() {
@@ -300,8 +302,8 @@ impl InstanceClient {
             key.check()
                 .map_err(|reason| InstanceRefusalKind::Invalid.because(reason))?;
 
-            // A purge leaves no receipt, so its repetition could delete the next instance of this
-            // id.
+            // The router must not repeat a purge: the instance keeps no record of it, so a
+            // repetition could delete the next instance with this id.
             let is_purge = matches!(
                 &request,
                 WorkflowOwnerRequest::Change(change)
@@ -319,10 +321,10 @@ impl InstanceClient {
                 .0
                 .call_service_for_key(&key.actor(), call, !is_purge)
                 .await?;
-            reply
-                .refusal
-                .take()
-                .map_or(Ok(reply), |refusal| Err(refusal.into()))
+            match reply.refusal.take() {
+                Some(refusal) => Err(refusal.into()),
+                None => Ok(reply),
+            }
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Why an operation on an instance has failed.
+//! Why an operation on a workflow instance has failed.
 
 use callboard_types::ErrorClass;
 use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};

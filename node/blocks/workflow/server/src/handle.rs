@@ -1,5 +1,7 @@
-//! The handle of a node's workflows. It trusts the keys that it gets: the API checks namespace and
-//! access policy.
+//! `Workflows`, through which the APIs start, read and change workflow instances anywhere in the
+//! cluster.
+//!
+//! It trusts the keys that it gets: the API checks namespace and access policy.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -116,7 +118,7 @@ impl Workflows {
         &self.context.workers
     }
 
-    /// Adds the metrics of the instances and activities of this node's app to the page.
+    /// Adds the metrics of the instances and activities of this node's app to the metrics page.
     pub(crate) fn register_metrics(&self, metrics: &Metrics) {
         self.context.telemetry.register(metrics);
         self.context.workers.register_metrics(metrics);
@@ -415,6 +417,7 @@ impl Workflows {
         insistence: Insistence,
     ) -> Result<(), Error> {
         let mut change = self.build_change(operation, insistence);
+        // This node knows only the retention setting of its own app.
         let is_local_app = key.workflow_app() == *self.context.telemetry.app();
         change.retention = is_local_app.then(|| {
             self.resources
@@ -447,6 +450,7 @@ impl Workflows {
                 Ok(Some(state)) if read.awaited().is_reached(state.workflow_status()) => {
                     return Ok(state);
                 }
+                // The owner holds each read open for a while, so this loop does not spin.
                 Ok(state) => read.has_existed |= state.is_some(),
                 Err(error) => {
                     let is_closed = matches!(error, Error::Actors(callboard_actors::Error::Closed));

@@ -21,12 +21,14 @@ impl<K, const WIDTH: usize> Default for KeyedLanes<K, WIDTH> {
 impl<K: Ord, const WIDTH: usize> KeyedLanes<K, WIDTH> {
     pub fn lane(&self, key: K) -> Arc<Semaphore> {
         let mut lanes = self.0.lock();
-        lanes.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let lane = Arc::new(Semaphore::new(WIDTH));
-            lanes.retain(|_, lane| lane.strong_count() > 0);
-            lanes.insert(key, Arc::downgrade(&lane));
-            lane
-        })
+        if let Some(lane) = lanes.get(&key).and_then(Weak::upgrade) {
+            return lane;
+        }
+
+        let lane = Arc::new(Semaphore::new(WIDTH));
+        lanes.retain(|_, lane| lane.strong_count() > 0);
+        lanes.insert(key, Arc::downgrade(&lane));
+        lane
     }
 
     /// Waits behind the queue of a lane, and then for `delay` if the lane is still in use.

@@ -16,6 +16,10 @@
 //! to one. `admin` has the handlers of the cluster API, to which no access policy applies.
 //! [`StartingWorkflows`] assembles the block when the node starts.
 //!
+//! `protocol` has the requests to an owner, and `load` reads an instance there. `search` lists
+//! instances, and checks the `suspects` for corruption. `lanes` keeps a flood of work for one key
+//! from delaying others.
+//!
 //! # Terms
 //!
 //! An *instance* is one id of a workflow, and an *execution* one run of it, up to its end or a

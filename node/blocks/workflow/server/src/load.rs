@@ -1,4 +1,5 @@
-//! Loads an instance from the rows of its partition.
+//! Loads a workflow instance from the rows of its partition, for the owner and for the check for
+//! corruption.
 
 use callboard_base::clock;
 use callboard_raft::{PartitionReader, RowLimit, StateRow};
@@ -48,8 +49,8 @@ impl InstanceLoad {
 
     /// Reads and decodes an instance of any size. It blocks on the disk.
     ///
-    /// The scan must be one that never gives up. An instance deletes rows all the time, so it has
-    /// many tombstones.
+    /// The scan must not give up after many tombstones: an instance deletes rows all the time, and
+    /// would then be mistaken for corrupt.
     pub fn read(reader: &PartitionReader, key: &InstanceKey) -> Result<Self, Error> {
         let actor = key.actor();
         let now = clock::wall();
@@ -57,6 +58,7 @@ impl InstanceLoad {
             return Ok(Self::from_rows(key, rows));
         }
 
+        // The instance exceeds `MAX_INSTANCE_SIZE`. A forced purge still needs its revision.
         let revision = reader.state(&actor, META_KEY, now)?.map(|row| row.revision);
         Ok(Self {
             rows: InstanceRows::new(),

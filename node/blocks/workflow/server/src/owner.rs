@@ -1,4 +1,4 @@
-//! The instances of the partitions that this node owns.
+//! Runs the workflow instances of the partitions that this node owns.
 //!
 //! ```text
 //!   partition   one epoch: takes requests and reminders, and starts a task for their instance

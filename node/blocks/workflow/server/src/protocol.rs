@@ -1,4 +1,4 @@
-//! The requests of a node to the owner of an instance, and their responses.
+//! The requests of a node to the owner of a workflow instance, and their responses.
 
 use bytes::Bytes;
 use callboard_base::held::HeldResponse;
@@ -26,7 +26,7 @@ pub(crate) enum WorkflowOwnerRequest {
     /// Changes the instance. The response follows the commit.
     #[prost(message, tag = "4")]
     Change(Box<InstanceChange>),
-    /// Reads a few rows.
+    /// Reads the state that clients see.
     #[prost(message, tag = "5")]
     State(WorkflowStateRead),
     /// Reads all rows. A corrupt instance refuses this.

@@ -1,4 +1,5 @@
-//! Delivers the results of this node's workers to their instances.
+//! Delivers the activity results of this node's workers to the owners of their workflow instances.
+//! It retries, because a lost result makes the activity run again.
 
 use std::net::SocketAddr;
 use std::time::Duration;

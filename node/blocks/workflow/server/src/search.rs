@@ -1,8 +1,11 @@
-//! Finds instances in all partitions.
+//! Finds workflow instances in all partitions.
 //!
 //! Each owner responds with the first matches of its partition, and the requesting node merges
 //! them. A cursor is a position in an order that all partitions share, so it stays valid when they
 //! move or split.
+//!
+//! At an owner, `service` takes the calls, `scan` reads the index, `corruption` checks suspect
+//! instances, and `problems` reports stuck ones to operators.
 
 mod corruption;
 mod problems;
@@ -44,7 +47,7 @@ pub struct InstanceQuery {
     pub created_from: Option<Timestamp>,
     /// The latest creation time, exclusive.
     pub created_before: Option<Timestamp>,
-    /// The size of the page, from 1 to 1,024. Another number counts as the nearest of these.
+    /// The size of the page. It is clamped to the range 1 to 1,024.
     pub limit: usize,
     /// [`SearchPage::next`] of the page before.
     pub cursor: Option<String>,
@@ -90,7 +93,8 @@ pub enum SearchError {
     /// No page has given this cursor.
     #[error("the continuation token is invalid")]
     InvalidCursor,
-    /// An owner has not responded. A list without its partition would look complete.
+    /// An owner has not responded. The whole search fails, because a list without its partition
+    /// would look complete.
     #[error(transparent)]
     Actors(#[from] callboard_actors::Error),
 }
@@ -241,9 +245,10 @@ impl InstanceSearch {
         &self,
         search: &WorkflowSearch,
     ) -> Result<Vec<WorkflowMatch>, callboard_actors::Error> {
+        let is_idempotent = true;
         let parts = self
             .actors
-            .call_services(|_| true, search.clone(), true)
+            .call_services(|_partition| true, search.clone(), is_idempotent)
             .await?;
         Ok(parts.into_iter().flat_map(|part| part.matches).collect())
     }

@@ -1,4 +1,5 @@
-//! Assembles the workflows, in the two phases of a node's start.
+//! Assembles the workflows, in the two phases of a node's start: first the parts that other nodes
+//! call, and once the node accepts links, those that need the cluster.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Tracks the instances that the search service of their partition must check for corruption.
+//! Tracks the workflow instances that the search service of their partition must check for
+//! corruption.
 //!
 //! An instance becomes a suspect when it fails to load, or when a restore or an import writes it.
 //! The second case matters for an instance that waits for an event: nothing else may load it for
@@ -17,8 +18,8 @@ use tokio::sync::Notify;
 /// instances in between.
 const MAX_RANGES: usize = 1_024;
 
-/// Gives the two services of an epoch the same [`CorruptionSuspects`]: one adds them, and the other
-/// checks them.
+/// Gives two services of an epoch the same [`CorruptionSuspects`]: the one that runs instances adds
+/// suspects, and the search service checks them.
 #[derive(Default)]
 pub struct SuspectsByEpoch(Mutex<BTreeMap<(PartitionId, Epoch), Weak<CorruptionSuspects>>>);
 
@@ -53,16 +54,17 @@ impl CorruptionSuspects {
     /// Schedules a check of all instances in a key range.
     pub fn add_range(&self, Range { start, end }: Range<ActorKey>) {
         let mut ranges = self.ranges.lock();
-        let end = ranges.remove(&start).into_iter().fold(end, Ord::max);
+        let end = match ranges.remove(&start) {
+            Some(known_end) => end.max(known_end),
+            None => end,
+        };
         ranges.insert(start, end);
 
-        if ranges.len() > MAX_RANGES {
-            let span = ranges
-                .keys()
-                .next()
-                .cloned()
-                .zip(ranges.values().max().cloned());
-            *ranges = span.into_iter().collect();
+        if ranges.len() > MAX_RANGES
+            && let Some(first_start) = ranges.keys().next().cloned()
+            && let Some(last_end) = ranges.values().max().cloned()
+        {
+            *ranges = BTreeMap::from([(first_start, last_end)]);
         }
         self.added.notify_one();
     }

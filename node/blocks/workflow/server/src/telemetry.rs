@@ -1,7 +1,8 @@
-//! Spans and metrics of instances. Names and labels are those of Dapr.
+//! Spans and metrics of workflow instances. Names and labels are those of Dapr.
 //!
-//! A node of the instance's app records them, because it has the app's collector and labels. An
-//! owner of another app sends them there in batches. They are lost if the app has no node.
+//! A node of the instance's app emits them, because it has the app's collector and labels. If the
+//! owner is a node of a different app, it sends its records (`ExecutionNote`) there in batches.
+//! They are lost if the app has no node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -101,12 +102,15 @@ impl InstanceTelemetry {
 
     /// Emits metrics and spans if `app` is this node's app, and returns whether it is.
     fn record_if_local(&self, app: &WorkflowApp, records: &[ExecutionNote]) -> bool {
-        let is_local = *app == self.app;
-        for record in records.iter().filter(|_| is_local) {
+        if *app != self.app {
+            return false;
+        }
+
+        for record in records {
             self.observe_latency(record);
             export_span(record);
         }
-        is_local
+        true
     }
 
     fn observe_latency(&self, record: &ExecutionNote) {
@@ -205,7 +209,11 @@ impl TelemetryForwarder {
 
     /// Emits the records locally if `app` is this node's app, and otherwise adds them to its batch.
     pub fn report(self: &Arc<Self>, app: WorkflowApp, records: Vec<ExecutionNote>) {
-        if records.is_empty() || self.telemetry.record_if_local(&app, &records) {
+        if records.is_empty() {
+            return;
+        }
+        let is_recorded = self.telemetry.record_if_local(&app, &records);
+        if is_recorded {
             return;
         }
 

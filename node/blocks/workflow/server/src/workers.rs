@@ -13,6 +13,9 @@
 //! A worker's response to a turn travels back as the response to the owner's call. The call for an
 //! activity ends as soon as a worker receives it, so long activities occupy nothing on a link. The
 //! worker's node sends the result to whichever node owns the instance by then.
+//!
+//! `handle` is the interface of all this. `claims` keeps an activity from starting twice, `metrics`
+//! counts activities, and `context` has the node services that the parts share.
 
 mod claims;
 mod context;

@@ -1,4 +1,7 @@
-//! Responses that list the deployed API proxies and trace their requests.
+//! Responses of the cluster API that list the deployed API proxies and trace their requests.
+//!
+//! The terms are Apigee's: a proxy is deployed as a *bundle* of files, and a *flow* is a sequence
+//! of policies that a request passes through.
 
 use serde::{Deserialize, Serialize};
 

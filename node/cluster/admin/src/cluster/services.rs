@@ -1,4 +1,8 @@
-//! Responses that list the registry's services, with their instances, schemas and methods.
+//! Responses of the cluster API that list the registry's services, with their instances, schemas
+//! and methods.
+//!
+//! A *contract* is a schema that describes a service's API. The *catalogue* is the read-only
+//! listing that derives the methods from the contracts.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! The requests about workflows. An input, a payload or an output is JSON, or an empty body.
+//! The cluster API's requests about workflows. An input, a payload or an output is JSON, or an
+//! empty body.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,11 +1,11 @@
 //! Minimum-cost flow: the cheapest way to send units through a network of arcs with limited
 //! capacity.
 //!
-//! Assigning replicas within limits is a flow: for each seat, one unit goes from its row through a
-//! zone to a node, and every arc has a capacity and a price. The exact algorithm is longer than a
-//! greedy one, but it has three advantages: if an assignment within the limits exists, it is found;
-//! no other assignment moves fewer replicas; and a table that is already within its limits does not
-//! change.
+//! Assigning replicas within limits is a flow: for each replica, one unit goes from its partition
+//! through a zone to a node, and every arc has a capacity and a price. The exact algorithm is
+//! longer than a greedy one, but it has three advantages: if an assignment within the limits
+//! exists, it is found; no other assignment moves fewer replicas; and a table that is already
+//! within its limits does not change.
 //!
 //! The method is successive shortest paths with potentials: as long as units are left, find the
 //! price of the cheapest path, then send units along all paths of that price. Prices are not
@@ -37,6 +37,9 @@ pub struct FlowNetwork {
     arcs: Vec<FlowArc>,
     /// The arcs that leave each vertex.
     outgoing: Vec<Vec<u32>>,
+    /// An offset for each vertex. The *reduced price* of an arc is its price, plus the potential of
+    /// its start, minus that of its end. It is never negative for an arc with room, which
+    /// Dijkstra's algorithm requires.
     potential: Vec<i64>,
 }
 
@@ -80,6 +83,7 @@ impl FlowNetwork {
 
     /// Returns the number of units that flow through an arc.
     pub fn units_through(&self, arc: ArcId) -> u32 {
+        // The reverse arc starts without room, and gains one unit for each that is sent.
         self.arcs[(arc.0 ^ 1) as usize].residual
     }
 
@@ -160,8 +164,8 @@ impl FlowNetwork {
         sent
     }
 
-    /// Finds a path of reduced price zero from source to sink. `next_arc` remembers which arcs of a
-    /// vertex do not lead to the sink.
+    /// Finds a path of reduced price zero from source to sink. `next_arc` has, for each vertex, the
+    /// index of the first outgoing arc that may still lead to the sink.
     fn find_path(
         &self,
         source: usize,

@@ -1,10 +1,11 @@
-//! Decides which replica of a group a node holds, given the row of the table.
+//! Decides which replica of a Raft group a node holds, given the group's row in the placement
+//! table.
 //!
 //! A node drops its replica in two cases: the row names a later replica on this node, or it does
 //! not name the node any more and the group has reached the row. But the table may be old: a node
 //! that starts reads an old table until it has caught up. Ids of replicas rise and are never used
 //! twice. So a table whose next id is not above the replica's id is older than the replica, and
-//! does not decide about it.
+//! is no reason to drop it.
 
 use callboard_types::ReplicaId;
 

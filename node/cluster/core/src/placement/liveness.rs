@@ -7,8 +7,9 @@
 //! [`LivenessConfig::lost_after`], and one that responds again counts as present only after
 //! [`LivenessConfig::settle`]. A node that has always responded counts immediately.
 //!
-//! The leader of the meta group measures these times from what it has seen itself, so after a
-//! change of the leader they begin again. That only makes a wait longer.
+//! The leader of the meta group, the Raft group that stores the placement table, measures these
+//! times from what it has seen itself, so after a change of the leader they begin again. That only
+//! makes a wait longer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -125,17 +126,19 @@ impl LivenessTracker {
 
     /// Returns the standing of a registered storage node that is not leaving.
     pub fn standing(&self, node: NodeId, now: Instant) -> NodeStanding {
-        match self.is_lost(node, now) {
-            true => NodeStanding::Lost,
-            false if self.is_settled(node, now) => NodeStanding::Live,
-            false => NodeStanding::Down,
+        if self.is_lost(node, now) {
+            NodeStanding::Lost
+        } else if self.is_settled(node, now) {
+            NodeStanding::Live
+        } else {
+            NodeStanding::Down
         }
     }
 
     /// Returns the [`standing`](Self::standing), taking announced stops into account.
     ///
-    /// While another node stops, one that has just come back counts immediately, because it may be
-    /// the only one left.
+    /// While another node stops, one that has just come back counts as live immediately, because it
+    /// may be the only one left.
     pub fn standing_with_stops(
         &self,
         node: NodeId,

@@ -1,14 +1,15 @@
 //! Computes the placement table: which nodes hold and lead each partition.
 //!
-//! The ring gives a preferred order of nodes for each partition. But any ring spreads a few large
-//! partitions unevenly, and the ring does not know zones. So the ring's order is the last of these
-//! rules. An earlier rule is never broken for a later one:
+//! The table has one *row* for each partition. The hash ring gives a preferred order of nodes for
+//! each partition. But any ring spreads a few large partitions unevenly, and the ring does not know
+//! zones. So the ring's order is the last of these rules. An earlier rule is never broken for a
+//! later one:
 //!
 //! 1. A node that does not respond gets no new replica while other nodes can take it, and does not
 //!    become the only voter. A lost node keeps nothing while there are enough other nodes.
 //! 2. No node holds more than a tenth above its fair share or less than a tenth below it
-//!    ([`shares`]), of replicas and of leaders. The upper limit prevents overload; the lower one
-//!    gives replicas to a node that joins.
+//!    ([`shares`]), of replicas and of leaders. This range is the node's *band*. The upper limit
+//!    prevents overload; the lower one gives replicas to a node that joins.
 //! 3. Replicas stay where they are.
 //! 4. Replicas that have to move go where they make the numbers more even.
 //! 5. The preferred leader has the data already.
@@ -37,7 +38,7 @@ use super::{NodeStanding, PlacementNode, PlacementTable, Replica, TargetRow, Vot
 const RANKS: i64 = 32;
 
 /// The limit on partitions times replicas: far above what the settings allow, and low enough that
-/// no price overflows.
+/// no price overflows an `i64`.
 const MAX_SEATS: u32 = 1_280;
 
 /// Returns how many voters a group has on this many registered storage nodes: odd, and at most the
@@ -114,7 +115,8 @@ struct RowPreferences {
     sole_voter: Option<usize>,
 }
 
-/// The prices of a unit. Each one is higher than all lower ones together, over all rows.
+/// The prices of a unit of flow, which stands for one replica or one leader. Each one is higher
+/// than all lower ones together, over all rows.
 #[derive(Debug, Clone, Copy)]
 struct FlowPrices {
     /// The price per unit that makes the numbers less even, up to three times. The ranks of the
@@ -214,6 +216,7 @@ impl ClusterShape {
             "the settings of a cluster are bounded"
         );
 
+        // Number the distinct zones in the order of their names.
         let zones: BTreeMap<_, _> = registered.iter().map(|member| (&member.zone, ())).collect();
         let zones: BTreeMap<_, _> = zones.into_keys().zip(0..).collect();
         let to_candidate = |member: &&PlacementNode| ReplicaCandidate {
@@ -224,7 +227,11 @@ impl ClusterShape {
         };
         let candidates: Vec<_> = registered.iter().map(to_candidate).collect();
 
-        (!candidates.is_empty()).then(|| Self {
+        if candidates.is_empty() {
+            return None;
+        }
+
+        Some(Self {
             ring: Ring::new(
                 candidates
                     .iter()
@@ -262,16 +269,18 @@ impl ClusterShape {
             }
 
             let arc = |&candidate: &usize| {
-                let price = self.seat_price(candidate, preferences.held[candidate])
-                    + preferences.rank(candidate) * i64::from(!preferences.held[candidate]);
+                let is_held = preferences.held[candidate];
+                // The ring's order matters only for a replica that moves.
+                let rank_price = if is_held {
+                    0
+                } else {
+                    preferences.rank(candidate)
+                };
+                let price = self.seat_price(candidate, is_held) + rank_price;
+                let zone_vertex = zone_vertices[self.candidates[candidate].zone];
                 (
                     candidate,
-                    flow.add_arc(
-                        zone_vertices[self.candidates[candidate].zone],
-                        nodes[candidate],
-                        1,
-                        price,
-                    ),
+                    flow.add_arc(zone_vertex, nodes[candidate], 1, price),
                 )
             };
             row_arcs.push(preferences.order.iter().map(arc).collect());
@@ -306,7 +315,11 @@ impl ClusterShape {
             flow.add_arc(source, row, 1, 0);
             let arc = |&candidate: &usize| {
                 let is_leader = preferences.leader == Some(candidate);
-                let no_data_price = RANKS * i64::from(!preferences.held[candidate]);
+                let no_data_price = if preferences.held[candidate] {
+                    0
+                } else {
+                    RANKS
+                };
                 // If this node had the only vote, no node could serve the row until it is back.
                 let would_block_row = self.voters == 1
                     && match self.candidates[candidate].standing {
@@ -314,10 +327,18 @@ impl ClusterShape {
                         NodeStanding::Down => preferences.sole_voter != Some(candidate),
                         NodeStanding::Live | NodeStanding::Lost | NodeStanding::Out => false,
                     };
-                let unfit = self.prices.unfit * i64::from(would_block_row);
-                let price = self.seat_price(candidate, is_leader)
-                    + unfit
-                    + (preferences.rank(candidate) + no_data_price) * i64::from(!is_leader);
+                let unfit = if would_block_row {
+                    self.prices.unfit
+                } else {
+                    0
+                };
+
+                let preference_price = if is_leader {
+                    0
+                } else {
+                    preferences.rank(candidate) + no_data_price
+                };
+                let price = self.seat_price(candidate, is_leader) + unfit + preference_price;
                 (candidate, flow.add_arc(row, nodes[candidate], 1, price))
             };
             row_arcs.push(seats.iter().map(arc).collect());
@@ -362,6 +383,8 @@ impl ClusterShape {
             } else {
                 band.low
             };
+            // Each tier gives the price per unit up to a total count. Only the units up to the
+            // lower limit are free, so every node reaches that limit first.
             let price_tiers = [
                 (low, 0),
                 (band.share_floor, unfair + uneven),
@@ -404,6 +427,7 @@ impl ClusterShape {
     fn build_row(&self, preferences: &RowPreferences, seats: &[usize], leader: usize) -> TargetRow {
         let mut voters = vec![leader];
         while voters.len() < self.voters.min(seats.len()) {
+            // The lowest key wins, and `false` sorts before `true`.
             let priority = |&index: &usize| {
                 let candidate = &self.candidates[index];
                 let zone_votes = voters

@@ -15,7 +15,7 @@
 //! So positions are xxh3-64 hashes of fixed bytes with fixed seeds, ties are broken by id, and
 //! neither the order of the members nor duplicates matter. The `hashring` crate stores the
 //! positions without hashing them again (`IdentityHasher`). [`RING_VERSION`] is stored in the
-//! cluster's settings, and golden vectors pin the positions.
+//! cluster's settings, and tests with fixed expected values pin the positions.
 //!
 //! A member has [`VNODES`] virtual nodes per unit of weight. With 128, the members' shares differ
 //! by about 4 % for 3 members, and by 25 % for 100.
@@ -100,7 +100,8 @@ impl<Id: RingId> Ring<Id> {
             .into_iter()
             .filter(|(_, weight)| *weight > 0)
             .collect();
-        weighted.sort_unstable_by(|a, b| a.0.cmp(&b.0).then(b.1.cmp(&a.1)));
+        // The largest weight of each member comes first, so that `dedup_by_key` keeps it.
+        weighted.sort_unstable_by_key(|&(id, weight)| (id, std::cmp::Reverse(weight)));
         weighted.dedup_by_key(|(id, _)| *id);
 
         let vnodes = weighted.into_iter().flat_map(|(member, weight)| {

@@ -1,4 +1,5 @@
-//! Computes each node's fair share, and by how much a node may differ from it.
+//! Computes each node's fair share of replicas and leaders, and by how much a node may differ from
+//! it before placement moves anything.
 //!
 //! A *row* of the placement table lists the nodes of one Raft group, and a *seat* is one position
 //! in a row.
@@ -61,9 +62,12 @@ pub fn replicas(nodes: &[(usize, u32)], rows: u32, per_row: u32) -> SeatShares {
     for (members, zone_share) in zones.values().zip(zone_shares) {
         let parts: Vec<_> = members
             .iter()
-            .map(|&node| WeightedPart {
-                weight: nodes[node].1,
-                limit: rows,
+            .map(|&node| {
+                let (_zone, weight) = nodes[node];
+                WeightedPart {
+                    weight,
+                    limit: rows,
+                }
             })
             .collect();
         for (&node, share) in members.iter().zip(divide(zone_share, &parts)) {
@@ -92,6 +96,7 @@ pub fn leaders(nodes: &[(usize, u32)], rows: u32) -> Vec<SeatBand> {
         .collect()
 }
 
+/// Returns the indices of the nodes in each zone.
 fn group_by_zone(nodes: &[(usize, u32)]) -> BTreeMap<usize, Vec<usize>> {
     let mut zones: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
     for (node, &(zone, _)) in nodes.iter().enumerate() {
@@ -100,10 +105,10 @@ fn group_by_zone(nodes: &[(usize, u32)]) -> BTreeMap<usize, Vec<usize>> {
     zones
 }
 
-/// Returns the seats of each zone in a row.
+/// Returns the maximum number of seats of each zone in a row.
 ///
-/// For the most even spread, every zone has the same number of seats of a row, but not more than it
-/// has nodes.
+/// For the most even spread, all zones get the same maximum: the smallest one that can fill a row.
+/// A zone never gets more seats than it has nodes.
 fn seats_per_zone(zones: &BTreeMap<usize, Vec<usize>>, per_row: u32) -> BTreeMap<usize, u32> {
     let capped_at = |max_seats: u32| {
         zones
@@ -116,7 +121,11 @@ fn seats_per_zone(zones: &BTreeMap<usize, Vec<usize>>, per_row: u32) -> BTreeMap
 }
 
 fn total_weight(nodes: &[(usize, u32)], members: &[usize]) -> u32 {
-    members.iter().map(|&node| nodes[node].1).sum()
+    members
+        .iter()
+        .map(|&node| nodes[node])
+        .map(|(_zone, weight)| weight)
+        .sum()
 }
 
 /// A zone or node that receives a share.
@@ -195,7 +204,7 @@ impl ExactFraction {
         let above = self.numerator.div_ceil(self.denominator);
         let high = (self.numerator * 11).div_ceil(self.denominator * 10);
 
-        // Shares are at most the number of partitions.
+        // The casts lose nothing, because a share is at most the number of partitions.
         SeatBand {
             low: low as u32,
             share_floor: below as u32,

@@ -1,4 +1,5 @@
-//! The next step that brings one group closer to its row in the table.
+//! Chooses the next step that brings a Raft group closer to its row in the placement table. The row
+//! lists the nodes that should hold and lead the group.
 //!
 //! The leader of the group decides each step. It may stop at any time, and the next leader does not
 //! know its plan. So a step depends only on the present membership, the lag of the members and the
@@ -262,7 +263,7 @@ impl StepPlanner<'_> {
             .filter(|node| !required.contains(node))
             .collect();
         surplus.retain(|node| self.row.role(*node) != Some(VotingRole::Voter));
-        // They are removed from the front: unresponsive ones first, the leader last.
+        // Surplus voters are removed from the front: unresponsive ones first, the leader last.
         surplus.sort_by_key(|node| {
             (
                 self.limits.liveness.is_live(*node),
@@ -279,12 +280,16 @@ impl StepPlanner<'_> {
 
         // Grow or shrink towards the goal, stopping one short if the number would be even.
         if voters.len() < goal {
-            let more = (goal - voters.len()).min(ready.len());
-            let more = more - usize::from((voters.len() + more).is_multiple_of(2) && more > 0);
+            let mut more = (goal - voters.len()).min(ready.len());
+            if more > 0 && (voters.len() + more).is_multiple_of(2) {
+                more -= 1;
+            }
             voters.extend(&ready[..more]);
         } else {
-            let fewer = (voters.len() - goal).min(surplus.len());
-            let fewer = fewer - usize::from((voters.len() - fewer).is_multiple_of(2) && fewer > 0);
+            let mut fewer = (voters.len() - goal).min(surplus.len());
+            if fewer > 0 && (voters.len() - fewer).is_multiple_of(2) {
+                fewer -= 1;
+            }
             voters.retain(|node| !surplus[..fewer].contains(node));
         }
 

@@ -5,9 +5,9 @@
 //! then healthy nodes would not hear of each other. So nodes beyond a limit are removed from a
 //! message before the library gets it.
 //!
-//! The cluster's log names every node soon after its start, and gossip cannot change the log. So
-//! the limit for nodes that it does not name is low. Such a node only has to wait until it is
-//! registered.
+//! The meta group's log registers every real node soon after its start, and gossip cannot change
+//! that log. So the limit for unregistered nodes is low. A real node that is refused only has to
+//! wait until it is registered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,7 +52,7 @@ impl RegisteredNodes {
 #[derive(Debug)]
 pub struct AdmittedNodes {
     registered: RegisteredNodes,
-    /// The admitted nodes, by the ids that the library uses. A node that restarts gets another one.
+    /// The admitted nodes, by the ids that the library uses. A node that restarts gets a new id.
     known: BTreeMap<Vec<u8>, AdmittedNode>,
 }
 
@@ -73,7 +73,7 @@ impl AdmittedNodes {
         }
     }
 
-    /// Removes from a message the nodes beyond the limits. Returns how many these were.
+    /// Removes from a message the nodes beyond the limits. Returns how many were removed.
     pub fn filter(&mut self, message: &mut Vec<u8>, now: Instant) -> usize {
         let Self { registered, known } = self;
         let mut unregistered = None;
@@ -100,11 +100,14 @@ impl AdmittedNodes {
                     .count()
             });
             let was_registered = registered.contains(node);
-            if known.len() >= MAX_ADMITTED || !was_registered && *unregistered >= MAX_UNREGISTERED {
+            if known.len() >= MAX_ADMITTED || (!was_registered && *unregistered >= MAX_UNREGISTERED)
+            {
                 return false;
             }
 
-            *unregistered += usize::from(!was_registered);
+            if !was_registered {
+                *unregistered += 1;
+            }
             known.insert(
                 mention.id.to_vec(),
                 AdmittedNode {

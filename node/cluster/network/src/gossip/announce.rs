@@ -30,7 +30,7 @@ const TYPE_KEY_PREFIX: &str = "t/";
 pub const MAX_TYPES: usize = 1_000;
 /// The maximum total length of a node's type names, in bytes.
 pub const MAX_TYPES_BYTES: usize = 64 << 10;
-/// The maximum length of a type name. `callboard_machine::limits` accepts no longer one.
+/// The maximum length of a type name. `callboard_machine::limits` rejects longer names.
 const MAX_TYPE_NAME_BYTES: usize = 1_024;
 /// The maximum length of a name, address or zone, in bytes. A longer one is truncated, so that `me`
 /// fits into a datagram even when each character needs escaping.
@@ -67,7 +67,7 @@ pub struct NodeAnnouncement {
     pub types: BTreeMap<Arc<str>, u64>,
     /// Partitions that the node owns, and the epoch of each. Callers try this node first.
     pub owned: BTreeMap<PartitionId, Epoch>,
-    /// Whether the topics have used their share of its disk.
+    /// Whether the pub/sub topics have used up their share of the node's disk.
     pub topics_over_budget: bool,
     /// Whether the topics have reached the hard limit of its disk, so that no shard with a replica
     /// there accepts events.
@@ -80,8 +80,8 @@ pub struct NodeAnnouncement {
     pub disk_slow: bool,
     /// Whether it has found corruption in its data.
     pub data_corrupt: bool,
-    /// Whether it has problems to report, so that the periodic survey queries it even if it holds
-    /// no replicas.
+    /// Whether it has problems to report, so that the periodic survey of the cluster's status
+    /// queries it even if it holds no replicas.
     pub has_problems: bool,
     /// The value of `--missed-firings`. The owners of its app's reminders and jobs follow these
     /// rules.
@@ -134,7 +134,7 @@ pub enum AnnouncedPhase {
     Serving,
     /// The node completes its work and takes no new work.
     Draining,
-    /// The node ends in a moment. It does not count as live, even if its heartbeat continues.
+    /// The node is about to exit. It does not count as live, even if its heartbeat continues.
     Leaving,
     /// A phase of a later version. The node can be reached.
     #[serde(other)]

@@ -27,7 +27,8 @@ pub struct MembershipConfig {
     pub advertise: SocketAddr,
     /// The keys that sign and verify datagrams.
     pub keys: ClusterKeys,
-    /// Collects the senders of gossip that has this cluster's name and other keys.
+    /// Collects the senders of gossip that has this cluster's name but is signed with different
+    /// keys.
     pub foreign: ForeignContacts,
     /// The links that carry gossip where UDP is blocked.
     pub links: Option<PeerReach>,

@@ -1,5 +1,6 @@
-//! The home node's handler for a gateway's calls: stores its announcement, and sends it the members
-//! that have changed since its last call.
+//! Handles a gateway's calls on its *home node*, the storage node that gossips on its behalf:
+//! stores the gateway's announcement, and sends it the members that have changed since its last
+//! call.
 //!
 //! A call without news waits for a change (long polling). So an idle gateway and its home node
 //! exchange two small messages a second, however many nodes the cluster has.
@@ -29,8 +30,8 @@ impl GossipHandle {
     ///
     /// # Errors
     ///
-    /// The call is malformed, or this node cannot speak for the gateway: it leaves, is full, or is
-    /// a gateway itself.
+    /// The call is malformed, or this node cannot speak for the gateway: this node is leaving, has
+    /// too many gateways, or is a gateway itself.
     pub async fn handle_gateway_call(
         self,
         from: Arc<PeerId>,
@@ -72,7 +73,8 @@ impl GossipHandle {
             0
         };
         if has_announcement && caller.keys.is_empty() {
-            // Without a change, the response is empty.
+            // Long poll, unless the call brings or has yet to bring an announcement. After a
+            // timeout, the response lists no members.
             drop(
                 tokio::time::timeout(
                     LONG_POLL_TIMEOUT,

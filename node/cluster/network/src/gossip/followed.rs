@@ -1,10 +1,11 @@
-//! A gateway's member list, merged from the responses of its home nodes.
+//! A gateway's member list. A gateway does not gossip: it merges the responses of its *home node*,
+//! a storage node that does, and which it may replace at any time.
 //!
 //! - What the home node says of a member replaces what was known.
-//! - A new home node begins with all its members. If it has just started, it does not know all
-//!   gateways yet. So a member that it leaves out is dead only after a while.
-//! - Without a home node, the storage nodes are dead. The other gateways stay as they were last
-//!   known, so apps can still call each other (fail static).
+//! - A new home node first sends all its members. If it has just started, it does not know all
+//!   gateways yet. So a member that it leaves out counts as dead only after a grace period.
+//! - Without a home node, the storage nodes count as dead. The other gateways stay as they were
+//!   last known, so apps can still call each other (fail static).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

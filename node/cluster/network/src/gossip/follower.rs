@@ -1,13 +1,14 @@
 //! The gateway's side of membership. It runs in place of gossip, and gives the node the same view.
 //!
-//! The gateway calls its home node in a loop (`feed`). A call brings a changed announcement
-//! there, shows that the gateway is alive, and returns what has changed.
+//! The gateway calls its *home node*, a storage node that gossips on its behalf, in a loop (`feed`
+//! has the handler). A call brings a changed announcement there, shows that the gateway is alive,
+//! and returns what has changed.
 //!
-//! It looks for another home node if a call fails, or if its own sees no majority of the storage
-//! nodes. In each round it then probes one more storage node, without waiting for the earlier ones
-//! (as in RFC 8305, "Happy Eyeballs"). The storage nodes may have other addresses by now. So a
-//! gateway without a home node also probes its seeds, and each address from which gossip of its
-//! cluster arrives.
+//! It looks for another home node if a call fails, or if the current one sees no majority of the
+//! storage nodes. In each round it then probes one more storage node, without waiting for the
+//! earlier ones (as in RFC 8305, "Happy Eyeballs"). The storage nodes may have other addresses by
+//! now. So a gateway without a home node also probes its seeds, and each address from which gossip
+//! of its cluster arrives.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -105,7 +106,8 @@ pub(super) struct MemberFollower {
     channels: GossipChannels,
     sources: Box<dyn MemberSources>,
     announcement: Arc<NodeAnnouncement>,
-    /// The version of `announcement`, as `gateways` describes it.
+    /// The version of `announcement`. It increases with each change and each new home node, so that
+    /// other nodes can tell which home node has the latest announcement.
     version: u64,
     members: FollowedMembers,
     home: Option<HomeNode>,
@@ -124,9 +126,9 @@ pub(super) struct MemberFollower {
 struct HomeNode {
     node: NodeId,
     has_responded: bool,
-    /// The version of the last call.
+    /// The announcement version that the last call carried.
     sent_version: u64,
-    /// The version that it has confirmed.
+    /// The announcement version that the home node has confirmed, or 0.
     confirmed_version: u64,
 }
 
@@ -223,8 +225,8 @@ impl MemberFollower {
         self.announcement = Arc::new(self.channels.announcement.borrow_and_update().clone());
         self.version += 1;
 
-        // Only a call that waits for a change is given up. After any other one, the next call
-        // follows soon.
+        // Replace the call in flight only if it is a long poll. Any other call returns at once, and
+        // the next one then carries the new announcement.
         if self
             .home
             .is_some_and(|home| home.confirmed_version == home.sent_version)
@@ -274,9 +276,10 @@ impl MemberFollower {
     fn on_response(&mut self, response: MembersResponse) {
         let now = self.channels.time.now();
         self.call = None;
-        let Some((home, update)) = self.home.as_mut().zip(response) else {
+        let (Some(home), Some(update)) = (self.home.as_mut(), response) else {
+            let former_home = self.home.take();
             // A node that responds to a probe, and then refuses, is retried only in a later round.
-            if self.home.take().is_some_and(|home| home.has_responded) {
+            if former_home.is_some_and(|home| home.has_responded) {
                 self.homeless_since = now;
                 self.search_for_home();
             }
@@ -288,7 +291,8 @@ impl MemberFollower {
         });
         if is_new_source {
             self.members.begin_resync(now);
-            // A node that has just started considers all others dead.
+            // A home node that has just started considers all others dead, so do not believe that
+            // for a while.
             self.channels
                 .observer
                 .on_stall(now, self.config.tuning.interval * STALL_GRACE_ROUNDS);
@@ -311,11 +315,9 @@ impl MemberFollower {
 
         self.call_home();
         if !update.members.is_empty() {
-            update
-                .members
-                .iter()
-                .filter_map(feed::decode)
-                .for_each(|member| self.members.put(now, member));
+            for member in update.members.iter().filter_map(feed::decode) {
+                self.members.put(now, member);
+            }
             self.publish_members();
         }
     }
@@ -372,7 +374,9 @@ impl MemberFollower {
 
     /// Requests the list of storage nodes that the source knows.
     fn probe(&mut self, source: Option<MemberSource>) {
-        if let Some(source) = source.filter(|_| self.probes.len() < MAX_PROBES) {
+        if let Some(source) = source
+            && self.probes.len() < MAX_PROBES
+        {
             let response = self.sources.request(
                 source,
                 wire::MembersFollow::default(),
@@ -410,7 +414,8 @@ impl MemberFollower {
                         self.probe(Some(MemberSource::Node(node)));
                     }
                 }
-                // The links learn addresses from the view.
+                // Publish now, because the links need the new addresses from the view for these
+                // probes.
                 self.publish_members();
             }
             MemberSource::Address(_) => {}

@@ -1,5 +1,6 @@
-//! How a storage node speaks for its gateways. It is their *home node*: they announce themselves
-//! here, and it repeats that in its own gossip. So a gateway costs gossip nothing until it changes.
+//! How a storage node gossips on behalf of gateways, which hold no replicas and do not gossip. It
+//! is their *home node*: they announce themselves here, and it repeats that in its own gossip. So a
+//! gateway costs gossip nothing until it changes.
 //!
 //! | key | value |
 //! |---|---|
@@ -31,7 +32,7 @@ const VIA: &str = "via";
 /// A gateway that has not called for this long is dead. It calls twice a second, and looks for
 /// another home node after 1.5 seconds without a response.
 pub(super) const GATEWAY_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// The gateways of a home node that has ended count as alive for this long, while they look for
+/// The gateways of a home node that has stopped count as alive for this long, while they look for
 /// another one.
 pub(super) const HOME_FAILOVER_GRACE: Duration = Duration::from_secs(3);
 /// The maximum total size of the announcements of all gateways of one home node.
@@ -49,6 +50,7 @@ pub(super) struct GatewayVersion {
 /// The value of `via`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct GatewayVia {
+    /// The announcement that the gateway's other keys hold.
     #[serde(flatten)]
     at: GatewayVersion,
     alive: bool,
@@ -91,13 +93,15 @@ impl HomeGateways {
             .all
             .get_mut(&node)
             .filter(|entry| entry.via.at.node_start == gateway_version.node_start);
-        // A call may be overtaken by a later one.
+        // The stored announcement is the same, or newer if this call was overtaken. Keep it.
         if let Some(entry) =
             same_start.filter(|entry| entry.via.at.version >= gateway_version.version)
         {
             entry.last_call = now;
             entry.was_registered = entry.was_registered || registered.contains(node);
-            return Ok(!std::mem::replace(&mut entry.via.alive, true));
+            let was_dead = !entry.via.alive;
+            entry.via.alive = true;
+            return Ok(was_dead);
         }
 
         let Some(announcement) = announcement else {
@@ -158,10 +162,9 @@ impl HomeGateways {
     /// Restarts the timeouts after this node was paused until `now`, since no gateway could call
     /// it.
     pub fn on_stall(&mut self, now: Instant) {
-        self.all
-            .values_mut()
-            .filter(|entry| entry.via.alive)
-            .for_each(|entry| entry.last_call = now);
+        for entry in self.all.values_mut().filter(|entry| entry.via.alive) {
+            entry.last_call = now;
+        }
     }
 
     /// Marks unresponsive gateways as dead. Forgets a dead one after `forget_dead`, or when it
@@ -175,12 +178,20 @@ impl HomeGateways {
         let mut has_changed = false;
         self.all.retain(|node, entry| {
             let silence = now.saturating_since(entry.last_call);
-            // Wait for a second timeout, so that this node's own view reflects the first.
+            // Trust `has_other_home` only after twice the timeout. Until then, this node's view may
+            // show the gateway as alive because of this very entry.
             let is_gone =
-                silence >= forget_dead || silence >= 2 * GATEWAY_TIMEOUT && has_other_home(*node);
-            has_changed |=
-                is_gone || silence >= GATEWAY_TIMEOUT && std::mem::take(&mut entry.via.alive);
-            !is_gone
+                silence >= forget_dead || (silence >= 2 * GATEWAY_TIMEOUT && has_other_home(*node));
+            if is_gone {
+                has_changed = true;
+                return false;
+            }
+
+            if silence >= GATEWAY_TIMEOUT && entry.via.alive {
+                entry.via.alive = false;
+                has_changed = true;
+            }
+            true
         });
         has_changed
     }

@@ -1,4 +1,5 @@
-//! Detects the nodes whose UDP datagrams do not arrive. Gossip with them uses the links instead.
+//! Detects the nodes whose UDP datagrams do not arrive. Gossip with them uses the links, the TCP
+//! connections between nodes, instead.
 //!
 //! A node that does not hear another one contacts it over a link. The exchange informs both, so
 //! this also works if UDP is blocked in one direction only. The gossip library knows only
@@ -138,7 +139,8 @@ impl UdpReachability {
     pub fn unresponsive(&self, round: Duration, now: Instant) -> Vec<NodeId> {
         let silence = |state: &PartnerReachability| now.saturating_since(state.last_datagram);
         let short_limit = round * SILENT_ROUNDS;
-        // In a large cluster, two nodes seldom choose each other.
+        // In a large cluster, two given nodes seldom choose each other for a round of gossip, so a
+        // longer silence is normal.
         let long_limit = short_limit
             * u32::try_from(self.nodes.len().saturating_sub(3).max(1)).unwrap_or(u32::MAX);
         let hears_none = self

@@ -5,7 +5,7 @@
 //!   Of several participants with the same node id, the live one with the highest start number
 //!   counts. If none is live, the one with the highest start number counts.
 //! - A node that has announced that it leaves is gone immediately, even if its heartbeat continues.
-//! - A node with another cluster id is ignored, even if its cluster has the same name. So two
+//! - A node with a different cluster id is ignored, even if its cluster has the same name. So two
 //!   clusters that were formed separately stay separate. A node without a cluster id is about to
 //!   join and is listed.
 //! - A node whose heartbeat has stopped is dead, since the moment when this was first seen. When
@@ -27,7 +27,7 @@ use callboard_util::Instant;
 use super::announce::{AnnouncedPhase, MAX_PARTITIONS, NodeAnnouncement};
 
 /// A member that gossip no longer names is listed as dead for at least this long, so that all
-/// gateways learn of its end.
+/// gateways learn that it is gone.
 const LINGER_TIME: Duration = Duration::from_secs(10);
 
 /// One participant of gossip in its present state.
@@ -250,10 +250,10 @@ impl MemberObserver {
         let unchanged = before.filter(|before| {
             before.announcement == participant.announcement && before.report.presence == presence
         });
-        let report = unchanged.map_or_else(
-            || Arc::new(build_report(&participant, presence)),
-            |before| before.report.clone(),
-        );
+        let report = match unchanged {
+            Some(before) => before.report.clone(),
+            None => Arc::new(build_report(&participant, presence)),
+        };
 
         GossipMember {
             node: participant.node,

@@ -1,4 +1,6 @@
-//! Gossip over the links, with the nodes whose UDP datagrams do not arrive (`hearing`).
+//! Gossips over the links, the TCP connections between nodes, with the nodes whose UDP datagrams do
+//! not arrive (`hearing` detects them). Otherwise a firewall that blocks UDP would make reachable
+//! nodes seem dead.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -21,7 +23,7 @@ pub(super) struct LinkGossip {
 }
 
 impl LinkGossip {
-    /// Returns the link addresses with which the library must gossip in this round.
+    /// Returns the link addresses with which the gossip library must gossip in this round.
     pub fn on_round(
         &mut self,
         config: &MembershipConfig,
@@ -31,8 +33,8 @@ impl LinkGossip {
             return Vec::new();
         };
 
-        // A gateway sends no datagrams. One that is not live gets a link, because it may be unable
-        // to make one itself.
+        // A live gateway is expected to send no datagrams. One that seems dead is still dialled,
+        // because it may be unable to open a link itself.
         let is_expected_silent = |member: &GossipMember| match member.standing {
             MemberStanding::Live => member.announcement.role == ViewRole::Gateway,
             MemberStanding::Dead { .. } => false,
@@ -75,8 +77,8 @@ impl LinkGossip {
             links.keep_link(*node);
         }
 
-        // The only node between two storage nodes may be a gateway, which passes on tunnels but no
-        // gossip.
+        // Nodes behind a tunnel are contacted too: the only node between two storage nodes may be a
+        // gateway, which relays tunnels but not gossip.
         let linked = unresponsive
             .into_iter()
             .filter(|node| neighbours.contains(node) || links.is_tunnelled(*node));

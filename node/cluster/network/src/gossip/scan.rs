@@ -4,6 +4,9 @@
 //! fails on a list of nodes that does not fit into a datagram. So this module first reads the
 //! structure of a message without unpacking anything, and rejects what exceeds a limit. The layout
 //! is that of the pinned version. The tests check it against the library.
+//!
+//! A message may have a *digest*, which lists the nodes that the sender knows, and a *delta*, which
+//! carries their changed keys in blocks.
 
 /// The maximum number of nodes in one message, including restarts within the last minutes.
 const MAX_NODES: u16 = 1_000;
@@ -36,7 +39,7 @@ pub struct DigestNode<'a> {
 }
 
 /// Removes the nodes that `admits` refuses from the digest of an acceptable message. Returns how
-/// many these were.
+/// many were removed.
 pub fn retain_nodes(message: &mut Vec<u8>, admits: impl FnMut(&DigestNode<'_>) -> bool) -> usize {
     let Some((refused, filtered)) = filter_digest(message, admits) else {
         return 0;
@@ -125,6 +128,7 @@ fn read_node<'a>(rest: &mut &'a [u8]) -> Option<DigestNode<'a>> {
     let name = rest.get(..usize::from(length))?;
     skip(rest, name.len() + GENERATION_LEN)?;
 
+    // The IP version determines the length of the address.
     let address_len = match read_u8(rest)? {
         4 => 4,
         6 => 16,
@@ -139,6 +143,7 @@ fn read_node<'a>(rest: &mut &'a [u8]) -> Option<DigestNode<'a>> {
 
 fn skip_delta(rest: &mut &[u8]) -> Option<()> {
     for _ in 0..=MAX_BLOCKS {
+        // The type of the block: 0 ends the delta, 1 is compressed, 2 is uncompressed.
         match read_u8(rest)? {
             0 => return Some(()),
             1 | 2 => {

@@ -1,14 +1,14 @@
-//! Resolves the seeds to addresses. Some are IP addresses; others are host names, which are
-//! resolved periodically.
+//! Resolves the seeds, through which a node first finds its cluster, to socket addresses. Some are
+//! IP addresses; others are host names, which are resolved periodically.
 //!
 //! A host name may stand for several nodes, and its addresses may change. If resolving fails, the
 //! last response stays in use. Only a few names are resolved at a time, and none is resolved again
 //! before its response has come, because each look-up occupies a thread until the system's resolver
 //! gives up.
 //!
-//! A gateway uses its seeds only while it has no home node. At other times it resolves them only
-//! when they change, because a cluster may have thousands of gateways, and in Kubernetes each
-//! look-up is about ten DNS queries.
+//! A gateway uses its seeds only while it has no home node (a storage node that gossips on its
+//! behalf). At other times it resolves them only when they change, because a cluster may have
+//! thousands of gateways, and in Kubernetes each look-up is about ten DNS queries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -38,8 +38,8 @@ pub async fn keep_resolved(
     tasks: Tasks,
 ) {
     let mut book = SeedBook::default();
-    // If the handle is dropped, the seeds cannot change any more, but their names must still be
-    // resolved.
+    // If the sender of `seeds` is dropped, the seeds cannot change any more, but their names must
+    // still be resolved.
     let mut no_publisher = false;
 
     'seeds: loop {

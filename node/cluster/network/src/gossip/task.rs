@@ -1,5 +1,5 @@
-//! Runs the gossip library: starts it, gives it this node's announcement, reads what it knows of
-//! other nodes, and stops it.
+//! Runs the gossip library, chitchat: starts it, gives it this node's announcement, reads what it
+//! knows of other nodes, and stops it.
 //!
 //! This task reads the library's state twice per round and does not subscribe to its events: those
 //! copy the state of every node each time, and do not include dead nodes. An announcement is
@@ -47,8 +47,8 @@ const PUSH_FANOUT: usize = 8;
 const LEAVE_FANOUT: usize = 64;
 /// The maximum number of seeds contacted in one round.
 const SEEDS_PER_ROUND: usize = 3;
-/// The number of rounds between two requests to seeds while other nodes are known. A node that has
-/// lost its disk must get one while it listens for its old cluster.
+/// The number of rounds between two requests to seeds while other nodes are known. It is small,
+/// because a seed that has lost its disk listens only briefly for a request of its old cluster.
 const SEED_ROUNDS: u32 = 5;
 /// The number of registered nodes contacted per round while unregistered ones are live.
 const REGISTERED_PER_ROUND: usize = 3;
@@ -284,13 +284,13 @@ impl GossipTask {
         let now = self.channels.time.now();
         let mut seen = library.read_members(now).await;
 
-        let is_new = now.saturating_since(self.began) < CONVERGENCE_TIME;
-        self.inherited.retain(|old| {
-            is_new
-                && !seen
-                    .iter()
-                    .any(|member| member.node == old.node && member.alive)
-        });
+        let is_converging = now.saturating_since(self.began) < CONVERGENCE_TIME;
+        let is_seen_alive = |node: NodeId| {
+            seen.iter()
+                .any(|member| member.node == node && member.alive)
+        };
+        self.inherited
+            .retain(|inherited| is_converging && !is_seen_alive(inherited.node));
         seen.extend(self.inherited.iter().cloned());
         self.channels.publish_members(seen);
     }
@@ -340,8 +340,8 @@ impl GossipTask {
         };
         library.gossip_with(candidates.sample(&mut rand::rng(), count));
 
-        // The library picks among all live nodes. Invented nodes must not crowd out the registered
-        // ones.
+        // The library picks among all live nodes. Nodes that an attacker has invented must not
+        // crowd out the registered ones.
         let registered = members
             .live()
             .filter(|member| self.config.registered.contains(member.node));
@@ -379,8 +379,8 @@ impl GossipLibrary {
     async fn update_keys(&self, old: &GossipKeys, new: &GossipKeys) {
         let apply = |library: &mut Chitchat| {
             let own_state = library.self_node_state();
-            // Other nodes get the changes in this order, and the last key of a gateway must come
-            // last.
+            // Other nodes get the changes in this order. Deletions go first, so that a gateway's
+            // key `via`, which marks its announcement as complete, comes last.
             for key in old.keys().filter(|key| !new.contains_key(*key)) {
                 own_state.delete(key);
             }
@@ -449,7 +449,8 @@ fn read_members(
         };
 
         let participant = decoded.entry(id.clone()).or_default();
-        if std::mem::replace(&mut participant.version, state.max_version()) != state.max_version() {
+        if participant.version != state.max_version() {
+            participant.version = state.max_version();
             participant.announcement = NodeAnnouncement::decode(state.key_values()).map(Arc::new);
             participant.gateways.update_from(state);
         }
@@ -526,8 +527,8 @@ impl MembershipConfig {
     }
 }
 
-/// The runtime's clock as the instants of pure code. It stops while the machine is suspended, and
-/// tests can pause it.
+/// The runtime's clock as the `Instant`s that the clock-free state machines take. It stops while
+/// the machine is suspended, and tests can pause it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct GossipClock {
     origin: tokio::time::Instant,

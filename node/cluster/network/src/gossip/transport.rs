@@ -55,9 +55,9 @@ pub struct GossipCounters {
     pub messages_received: AtomicU64,
     /// Datagrams that could not be sent.
     pub send_failed: AtomicU64,
-    /// Datagrams with a wrong tag: from unauthenticated senders, or from another cluster.
+    /// Datagrams with a wrong HMAC tag: from unauthenticated senders, or from a different cluster.
     pub forged: AtomicU64,
-    /// Datagrams with a right tag but a time too far from this node's clock.
+    /// Datagrams with a valid tag but a time too far from this node's clock.
     pub stale: AtomicU64,
     /// Datagrams that are not gossip or exceed a limit.
     pub malformed: AtomicU64,
@@ -114,9 +114,8 @@ impl GossipSockets {
 
     /// Sends a gateway's datagram that ends with the cluster's name, like a request of the library.
     ///
-    ///  A member
-    /// ignores it. A node that has lost its disk learns from it that its cluster still exists
-    /// ([`super::names_cluster`]).
+    /// A member ignores it. A node that has lost its disk learns from it that its cluster still
+    /// exists ([`super::names_cluster`]).
     pub async fn advertise_cluster(&self, to: SocketAddr) {
         let name = self.config.cluster.as_bytes();
         let length = u16::try_from(name.len()).unwrap_or(u16::MAX).to_le_bytes();
@@ -287,36 +286,33 @@ impl OpenSocket {
         GossipCounters::add(&self.counters.datagrams_received, 1);
         GossipCounters::add(&self.counters.bytes_received, length);
 
-        let mut message =
-            match self
-                .assembler
-                .receive(from, self.buffer.get(..length)?, clock::wall())
-            {
-                Ok(message) => message?,
-                Err(DatagramRefusal::Forged) => {
-                    GossipCounters::add(&self.counters.forged, 1);
-                    if super::names_cluster(self.buffer.get(..length)?, &self.cluster_name) {
-                        self.foreign.record(ForeignContact::Gossip(from));
-                    }
-                    return None;
+        let datagram = self.buffer.get(..length)?;
+        let mut message = match self.assembler.receive(from, datagram, clock::wall()) {
+            Ok(message) => message?,
+            Err(DatagramRefusal::Forged) => {
+                GossipCounters::add(&self.counters.forged, 1);
+                if super::names_cluster(self.buffer.get(..length)?, &self.cluster_name) {
+                    self.foreign.record(ForeignContact::Gossip(from));
                 }
-                Err(DatagramRefusal::Stale) => {
-                    GossipCounters::add(&self.counters.stale, 1);
-                    if self.claim_warning_slot() {
-                        let minutes = MAX_DATAGRAM_AGE.as_secs() / 60;
-                        tracing::warn!(
-                            %from,
-                            "gossip of a node is ignored: its clock and this node's differ by more \
-                             than {minutes} minutes"
-                        );
-                    }
-                    return None;
+                return None;
+            }
+            Err(DatagramRefusal::Stale) => {
+                GossipCounters::add(&self.counters.stale, 1);
+                if self.claim_warning_slot() {
+                    let minutes = MAX_DATAGRAM_AGE.as_secs() / 60;
+                    tracing::warn!(
+                        %from,
+                        "gossip of a node is ignored: its clock and this node's differ by more \
+                         than {minutes} minutes"
+                    );
                 }
-                Err(DatagramRefusal::Malformed) => {
-                    GossipCounters::add(&self.counters.malformed, 1);
-                    return None;
-                }
-            };
+                return None;
+            }
+            Err(DatagramRefusal::Malformed) => {
+                GossipCounters::add(&self.counters.malformed, 1);
+                return None;
+            }
+        };
 
         let sender = hearing::parse_id_message(&message);
         self.udp_reachability
@@ -355,6 +351,7 @@ impl OpenSocket {
         }
     }
 
+    /// Returns whether a warning may be logged now, and if so, starts the next interval.
     fn claim_warning_slot(&mut self) -> bool {
         let now = clock::monotonic();
         let is_allowed = self
@@ -385,7 +382,8 @@ async fn send(
             }
             Err(error) => {
                 GossipCounters::add(&counters.send_failed, 1);
-                return tracing::trace!(%to, %error, "a gossip datagram could not be sent");
+                tracing::trace!(%to, %error, "a gossip datagram could not be sent");
+                return;
             }
         }
     }

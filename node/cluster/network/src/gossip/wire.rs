@@ -4,8 +4,8 @@
 //! datagram = 0xCB · form · message u32 · part u8 · parts u8 · payload · time u64 · tag
 //! ```
 //!
-//! Every datagram ends with the time at which it was written and the HMAC-SHA256 of all bytes
-//! before the tag. A datagram whose tag does not match any of the keys is dropped without a
+//! Every datagram ends with a *seal*: the time at which it was written, and a tag, the HMAC-SHA256
+//! of all bytes before it. A datagram whose tag does not match any of the keys is dropped without a
 //! response. So unauthenticated senders cannot add nodes, and cannot make a node send gossip.
 //! Datagrams are not encrypted. Only a node that is alone reacts: if a dropped datagram names its
 //! cluster, it queries the sender over a link ([`crate::foreign`]).
@@ -21,9 +21,9 @@
 //! drops it.
 //!
 //! Each part is smaller than the packet size of ordinary networks, so no network has to fragment
-//! it. It also leaves space for the seal when the gossip library fills a whole UDP datagram. A
-//! message is complete when all its parts have arrived. If a part is lost, the next round sends the
-//! state again. Incomplete messages are kept up to a number and a size. The oldest are dropped
+//! it. Splitting also leaves space for the seal when the gossip library fills a whole UDP datagram.
+//! A message is complete when all its parts have arrived. If a part is lost, the next round sends
+//! the state again. Incomplete messages are kept up to a number and a size. The oldest are dropped
 //! first.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -37,6 +37,7 @@ use ring::hmac;
 
 /// The first byte. It separates other traffic from gossip with a wrong tag.
 const MAGIC: u8 = 0xCB;
+/// The second byte, `form`: the datagram ends with a seal.
 const SEALED: u8 = 2;
 const HEADER_LEN: usize = 8;
 const TIME_LEN: usize = 8;
@@ -87,7 +88,7 @@ impl ClusterKeys {
     }
 
     /// Returns the bytes of a cluster's non-secret key, which is its id. HMAC pads a short key with
-    /// zeros (RFC 2104), so those do not count.
+    /// zeros (RFC 2104), so the padding here does not change any tag.
     pub fn non_secret_key(cluster: ClusterId) -> [u8; 32] {
         let mut key = [0; 32];
         key[..16].copy_from_slice(&cluster.0.to_be_bytes());

@@ -66,8 +66,9 @@ impl CertificateAuthority {
         params.distinguished_name = common_name(&format!("callboard {fingerprint}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        params.not_before = date_time_ymd(VALIDITY_YEARS.0, 1, 1);
-        params.not_after = date_time_ymd(VALIDITY_YEARS.1, 1, 1);
+        let (first_year, last_year) = VALIDITY_YEARS;
+        params.not_before = date_time_ymd(first_year, 1, 1);
+        params.not_after = date_time_ymd(last_year, 1, 1);
         Ok(Self { params, key })
     }
 

@@ -41,9 +41,9 @@ pub struct TlsMaterial {
 }
 
 impl TlsMaterial {
-    /// Makes a certificate for `name` with the first secret of the ring. When this node dials, it
-    /// trusts every node that has one of the secrets. A node that dials this one must have one of
-    /// the first `admitted_secrets` secrets.
+    /// Issues a certificate for `name` with the first secret of `ring`, the list of this node's
+    /// secrets. When this node dials, it trusts every node that has one of the secrets. A node that
+    /// dials this one must have one of the first `admitted_secrets` of them.
     ///
     /// # Errors
     ///
@@ -149,7 +149,8 @@ impl TlsMaterial {
         )
         .ok()?;
 
-        // The error for a time in the far future contains the expiry date.
+        // webpki does not expose the expiry date, but its error for a time in the far future
+        // contains it.
         match self.verify(
             &self.certified_key.cert,
             ConnectionEnd::Dialled,
@@ -201,7 +202,7 @@ pub enum CertificateRefusal {
 
 impl From<webpki::Error> for CertificateRefusal {
     fn from(error: webpki::Error) -> Self {
-        // The second error means an authority with the same name but another key.
+        // The second error means an authority with the same name but a different key.
         if matches!(
             error,
             webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey

@@ -32,10 +32,11 @@ pub struct SpiffeId {
 impl SpiffeId {
     /// Parses a SPIFFE URI. Returns `None` if it does not name an app.
     pub fn parse(uri: &str) -> Option<Self> {
-        let mut parts = uri
-            .strip_prefix(SCHEME)
-            .filter(|_| uri.len() <= MAX_URI_LEN)?
-            .split('/');
+        if uri.len() > MAX_URI_LEN {
+            return None;
+        }
+
+        let mut parts = uri.strip_prefix(SCHEME)?.split('/');
         let mut next_part = || {
             percent_decode_str(parts.next()?)
                 .decode_utf8()

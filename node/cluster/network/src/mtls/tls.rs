@@ -1,5 +1,5 @@
-//! TLS for the links: version 1.3 only, certificates on both sides, and always the current
-//! [`TlsMaterial`].
+//! TLS for the links between nodes: version 1.3 only, certificates on both sides, and always the
+//! current [`TlsMaterial`].
 //!
 //! The TLS configurations are made once and look up the material at each handshake. So code that
 //! holds a configuration need not renew it. Sessions are never resumed: each connection is checked
@@ -138,8 +138,8 @@ impl SecuredLinks {
         }
     }
 
-    /// Whether connections to the node use TLS. While links are permissive, a link must have shown
-    /// that it has TLS.
+    /// Whether connections to the node use TLS. While links are permissive, that is true only if
+    /// the latest link to the node was encrypted.
     pub fn encrypts_to(&self, node: NodeId) -> bool {
         self.while_permissive()
             .is_none_or(|switching| switching.encrypting.lock().contains(&node))
@@ -152,7 +152,8 @@ impl SecuredLinks {
         };
 
         let mut encrypting = switching.encrypting.lock();
-        // A node without data has a new id at each start, so the former ones would add up.
+        // Bound the set: a node without data has a new id at each start, so former ids would pile
+        // up.
         if encrypting.len() >= 2 * MAX_NODES {
             encrypting.clear();
         }

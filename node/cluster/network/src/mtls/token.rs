@@ -1,5 +1,6 @@
-//! Join tokens as text: a prefix that says what it is, the secret, and a checksum that detects
-//! missing characters.
+//! Encodes join tokens, the secrets with which new nodes are admitted to an encrypted cluster. The
+//! text has a prefix that says what it is, the secret, and a checksum that detects missing
+//! characters.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

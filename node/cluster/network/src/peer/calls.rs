@@ -1,10 +1,11 @@
 //! The calls of one link, at the node that makes them: which calls wait to be sent, and which wait
 //! for a response.
 //!
-//! Pure: no clock, no wakers, no channel. `W` is the value that receives the outcome of a call.
-//! When its link ends or its time is up, a call that is still *unsent* certainly had no effect. Any
-//! other call may have had one. This type hands frames to the stream and also ends the link, and
-//! its owner calls both methods under one lock. So it is always certain whether a call was unsent.
+//! The table has no clock or channel of its own; `link` drives it. `W` is the value that receives
+//! the outcome of a call. When its link ends or its time is up, a call that is still *unsent*
+//! certainly had no effect. Any other call may have had one. This type hands frames to the stream
+//! and also ends the link, and its owner calls both methods under one lock. So it is always certain
+//! whether a call was unsent.
 
 use std::collections::HashMap;
 use std::task::{Context, Poll};
@@ -111,7 +112,8 @@ impl<W> CallTable<W> {
         });
     }
 
-    /// Queues a packet of a tunnel. Returns `false` if the link ends, or has too many.
+    /// Queues a packet of a tunnel. Returns `false` if the link is ending, or has too many packets
+    /// queued.
     pub fn push_packet(&mut self, packet: TunnelPacket) -> bool {
         self.phase == CallPhase::Open && self.outbox.push_packet(packet)
     }

@@ -1,8 +1,9 @@
-//! The direct links of this node, as carriers of the packets of tunnels. Both ends of a link can
-//! send packets.
+//! The direct links of this node, as carriers of tunnel packets. A *tunnel* reaches a node that
+//! cannot be dialled, over the links that do exist (`tunnels`). Both ends of a link can send
+//! packets.
 //!
-//! Both ends send a heartbeat in each round, so a node stops using an unresponsive link before that
-//! link ends.
+//! Both ends send a heartbeat in each periodic round of the tunnels, so a node stops using an
+//! unresponsive link even before that link times out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -73,8 +74,9 @@ impl PacketCarriers {
     /// Sends a heartbeat on each link that `is_selected` accepts.
     pub fn send_heartbeats(&self, is_selected: impl Fn(CarrierKey) -> bool) {
         for (key, link) in self.links.iter().filter(|(key, _)| is_selected(**key)) {
+            let (neighbour, _link_number) = key;
             (link.send)(TunnelPacket {
-                path: vec![self.local_node.0, key.0.0],
+                path: vec![self.local_node.0, neighbour.0],
                 ..TunnelPacket::default()
             });
         }
@@ -84,7 +86,7 @@ impl PacketCarriers {
     pub fn neighbours(&self, now: Instant) -> Vec<NodeId> {
         let working = self.links.iter().filter(|(_, link)| link.is_alive(now));
         working
-            .map(|(key, _)| key.0)
+            .map(|((neighbour, _), _)| *neighbour)
             .collect::<BTreeSet<_>>()
             .into_iter()
             .collect()

@@ -1,4 +1,4 @@
-//! The limits and timeouts of links, each with its default.
+//! The limits and timeouts of the links between nodes, each with its default.
 
 use std::time::Duration;
 
@@ -162,8 +162,8 @@ impl Default for PeerConfig {
             max_body: MAX_BULK_BODY,
             assembling_bytes: 64 * MIB,
             handlers: 1_024,
-            // The ping waits behind the part of a large body that is already in the kernel's send
-            // buffer.
+            // Longer than on the other lanes, because the ping waits behind the part of a large
+            // body that is already in the kernel's send buffer.
             keep_alive_timeout: Duration::from_secs(5),
         };
 
@@ -181,7 +181,7 @@ impl Default for PeerConfig {
             stable_after: Duration::from_secs(1),
             redial_for: Duration::from_secs(60),
             // A node follows the five voters of the meta group in turn, and comes back to each
-            // within 20 seconds.
+            // within 20 seconds. Those links must stay open in between.
             idle_timeout: Duration::from_secs(25),
             clock_probe_interval: Duration::from_secs(1),
             accepted_links: 4_096,

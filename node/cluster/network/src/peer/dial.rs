@@ -1,6 +1,10 @@
-//! Establishes a link to an address: connects, exchanges hellos, and checks the peer's hello.
+//! Establishes a link to an address: connects, exchanges hellos (the first messages, which name
+//! node and cluster), and checks the peer's hello.
 //!
 //! Callers get the link only after this check, so a call to the wrong node fails as not sent.
+//!
+//! The connection may be a *tunnel*, a byte stream over other links, for a node that cannot be
+//! dialled. A direct link is in turn a *carrier* of the packets of such tunnels.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -52,10 +56,10 @@ pub(super) struct PeerDialler {
     pub secured: LinkSecurity,
     pub processes: LinkedProcesses,
     pub tunnels: PeerTunnels,
-    /// The check for connections of other users. See
+    /// The check for connections of other users of this machine. See
     /// [`NodeLinks::refuse_other_users`](super::NodeLinks::refuse_other_users).
     pub other_users: Arc<Mutex<Option<OtherUserCheck>>>,
-    /// Cuts every link.
+    /// Cancelled to end every link at once.
     pub cut: CancellationToken,
     /// Tracks the established links until they end.
     pub live_links: TaskTracker,
@@ -140,7 +144,7 @@ impl PeerDialler {
             offsets.clone(),
             self.cut.child_token(),
         );
-        // If this fails or is dropped, the connection must close too.
+        // If dialling fails or this future is dropped, the connection must close too.
         let guard = DialGuard(Some(&link));
 
         let OpenedLink {
@@ -172,8 +176,8 @@ impl PeerDialler {
         self.generation.record_peer(&identity, &peer);
         self.record_clock_offset(offsets, wall, sent_at, introduction.wall);
 
-        // The peer could open tunnels on a carrier. So it must pass the check for connections that
-        // it opens.
+        // On a carrier, the peer can open tunnels to this node. So it must pass the same check for
+        // other users as a peer that connects directly.
         let carrier = (may_carry_tunnels && !self.belongs_to_other_user(ends).await).then(|| {
             let link = link.clone();
             self.tunnels
@@ -259,14 +263,16 @@ impl PeerDialler {
         };
 
         let connecting = async {
-            let through = target.node.filter(|_| tunnel.is_some());
+            let tunnel_to = if tunnel.is_some() { target.node } else { None };
             let mut tunnel = tunnel;
             let mut secured = secured.as_ref();
             loop {
                 let stream = match tunnel.take() {
                     Some(stream) => stream,
-                    None => self.open_stream(target.address, through).await?,
+                    None => self.open_stream(target.address, tunnel_to).await?,
                 };
+                // Only unencrypted connections are checked for other users, which needs both
+                // addresses.
                 let ends = stream
                     .local_addr()
                     .ok()

@@ -1,8 +1,8 @@
 //! The addresses at which each node probably listens.
 //!
-//! Gossip, the cluster's registry and joining fill it. Its entries are hints: the hello of the node
-//! that responds shows whether an address is right. A node without an entry is not dialled, and a
-//! node that is removed loses its links.
+//! Gossip, the meta group's list of nodes and joining fill it. Its entries are hints: the hello of
+//! the node that responds shows whether an address is right. A node without an entry is not
+//! dialled, and a node that is removed loses its links.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -70,7 +70,7 @@ impl AddressDirectory {
         });
     }
 
-    /// Removes an address at which another node has responded.
+    /// Removes an address at which a different node has responded.
     pub fn forget(&self, node: NodeId, address: &str) {
         let mut nodes = self.inner.nodes.write();
         if let Some(entry) = nodes.get_mut(&node) {

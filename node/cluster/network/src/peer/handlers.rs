@@ -1,4 +1,4 @@
-//! The handlers for calls from other nodes.
+//! The table that routes each call from another node to its handler, by the call's kind or name.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -51,6 +51,8 @@ where
     }
 }
 
+/// Finds the *holder* of a shared store, the storage node that all nodes of a machine use: the node
+/// in whose process that store runs.
 type HolderLookup = Box<dyn Fn() -> Option<NodeId> + Send + Sync>;
 
 /// One handler per call. Clones share them.
@@ -61,6 +63,7 @@ pub struct PeerHandlers {
     by_kind: HashMap<i32, HandlerEntry>,
     by_name: HashMap<&'static str, HandlerEntry>,
     holder: Arc<OnceLock<HolderLookup>>,
+    /// The handlers that have replaced these, after `hand_over`.
     successor: Arc<OnceLock<PeerHandlers>>,
 }
 
@@ -143,7 +146,7 @@ impl PeerHandlers {
         })
     }
 
-    /// Sets how a shared store finds the other node of its process, which it reports in responses
+    /// Sets how a shared store finds its holder, which it reports in responses
     /// to named calls. Only the first call has an effect.
     pub fn set_holder(&self, lookup: impl Fn() -> Option<NodeId> + Send + Sync + 'static) {
         // A second call changes nothing.
@@ -191,10 +194,11 @@ impl PeerHandlers {
             let handler = handler.clone();
             let holder = holder.get().and_then(|lookup| lookup());
             async move {
-                // The first poll runs on the task of the link, and other calls wait for it.
+                // Yield at once: the first poll runs on the link's task, and would delay other
+                // calls.
                 tokio::task::yield_now().await;
 
-                let body = split_header(&call.body).1;
+                let (_name, body) = split_header(&call.body);
                 let result = handler.handle(PeerCall { body, ..call }).await;
                 let header = holder.map(|node| node.0.to_string()).unwrap_or_default();
                 result.map(|response| with_header(&header, &response))
@@ -252,6 +256,8 @@ impl PeerHandlers {
         if kind != i32::from(Kind::Question) {
             return None;
         }
-        self.by_name.get(split_header(body).0)
+
+        let (name, _request) = split_header(body);
+        self.by_name.get(name)
     }
 }

@@ -5,8 +5,8 @@
 //! node responds in plain text, with a refusal and nothing else. If a peer sends TLS to a node that
 //! does not encrypt, the node responds with a TLS alert that is used for nothing else.
 //!
-//! A permissive node serves both kinds of peers. It dials with TLS, and retries without TLS if it
-//! gets that alert.
+//! A *permissive* node, whose cluster is just switching mTLS on, serves both kinds of peers. It
+//! dials with TLS, and retries without TLS if it gets that alert.
 
 use std::io;
 use std::sync::Arc;
@@ -104,12 +104,8 @@ pub(super) async fn accept(
                 Some(_) | None => RefusedDialler::Gone,
             })?;
 
-            let chain: Arc<[_]> = stream
-                .get_ref()
-                .1
-                .peer_certificates()
-                .unwrap_or_default()
-                .into();
+            let (_, session) = stream.get_ref();
+            let chain: Arc<[_]> = session.peer_certificates().unwrap_or_default().into();
             let auth = match secured.verify_client(&chain) {
                 Ok(app) => DiallerAuth::Verified {
                     app: app.map(Arc::new),

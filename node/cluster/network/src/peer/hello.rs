@@ -1,10 +1,10 @@
 //! The hello: the first message of each side of a link, and the check that the other side makes.
 //!
-//! A node refuses a peer with a reason: no protocol in common, another cluster by name or by id, a
-//! lower recovery generation, another node than the one that was dialled, or this node itself under
-//! a different address. A node that has not joined a cluster yet says so, and passes as a member of
-//! any cluster with its cluster name. The handlers decide what it may ask for: they see its
-//! [`PeerId`].
+//! A node refuses a peer with a reason: no protocol in common, a different cluster by name or by
+//! id, a lower recovery generation (the peer has missed a recovery from lost nodes), a different
+//! node than the one that was dialled, or this node itself under a different address. A node that
+//! has not joined a cluster yet says so, and passes as a member of any cluster with its cluster
+//! name. The handlers decide what it may ask for: they see its [`PeerId`].
 //!
 //! Each side names a range of protocols: from the one that its cluster uses to the latest that its
 //! program speaks. The ranges must overlap. A link does not choose among them: the meta group says
@@ -156,7 +156,8 @@ pub(super) fn check(
 
     let lane = PeerLane::from_wire(hello.lane());
     let longest_name = hello.cluster_name.len().max(hello.node_name.len());
-    let (Some(lane), true) = (lane, longest_name <= MAX_NAME_BYTES) else {
+    let has_valid_names = longest_name <= MAX_NAME_BYTES;
+    let (Some(lane), true) = (lane, has_valid_names) else {
         return refuse(Reason::Malformed, "the hello is not valid".to_owned());
     };
 
@@ -313,8 +314,8 @@ impl GenerationSeen {
     }
 }
 
-/// Whether the sender of this hello says that it is in another cluster of this name, and expects
-/// another node here.
+/// Whether the sender of this hello says that it is in a different cluster with the same name, and
+/// expects a different node at this address.
 pub(super) fn is_foreign(local: &NodeIdentity, hello: &wire::Hello) -> bool {
     let cluster = (u128::from(hello.cluster_high) << 64) | u128::from(hello.cluster_low);
     let is_other_cluster = cluster != 0 && local.cluster.is_none_or(|local| local.0 != cluster);

@@ -3,8 +3,8 @@
 //!
 //! A caller puts a frame into the queue and wakes the writer. The writer is the request body of the
 //! stream. The HTTP/2 layer polls it whenever it can take more bytes, so all frames that wait by
-//! then go into one message. A task of its own reads the peer's messages. All three share one short
-//! lock around [`CallTable`].
+//! then go into one message. A task of its own reads the peer's messages. Callers, writer and
+//! reader share one short lock around [`CallTable`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -134,7 +134,9 @@ impl PeerLink {
         loop {
             tokio::time::sleep(period).await;
             let is_busy = self.pending() > 0;
-            if !self.is_used.swap(is_busy, Ordering::Relaxed) && !is_busy {
+            // A pending call also counts as use in the next period.
+            let was_used = self.is_used.swap(is_busy, Ordering::Relaxed);
+            if !was_used && !is_busy {
                 return;
             }
         }
@@ -144,7 +146,8 @@ impl PeerLink {
     pub fn ping(&self) {
         let (wall, now) = (clock::wall(), clock::monotonic());
         self.change_and_wake(|state| {
-            let number = state.ping.0 + 1;
+            let (last_number, _, _) = state.ping;
+            let number = last_number + 1;
             state.ping = (number, wall, now);
             state.calls.push_control(Content::Ping(Ping { number }));
         });
@@ -339,6 +342,7 @@ impl PendingReply {
                     ));
                 }
                 Some(CallProgress::Sent) => return Err(PeerError::TimedOut),
+                // The call ended just as it timed out, so its outcome is about to arrive.
                 None => (&mut self.outcome).await,
             },
         };

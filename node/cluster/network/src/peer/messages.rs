@@ -40,8 +40,9 @@ pub enum PeerCallId {
     Kind(Kind),
     /// A name without a line break, which needs no entry in `peer.proto`.
     ///
-    /// On a link, the call has [`Kind::Question`], and both bodies begin with a header line. That
-    /// of the request is the name. That of a shared store's response is the node that holds it.
+    /// On a link, the call has [`Kind::Question`], and both bodies begin with a header line. In the
+    /// request it is the name. In the response it is empty, except that a shared store (the storage
+    /// node of all nodes of a machine) names the node in whose process it runs.
     Name(&'static str),
 }
 
@@ -112,7 +113,7 @@ pub struct JsonBodies;
 
 impl<T: Serialize + DeserializeOwned> BodyCodec<T> for JsonBodies {
     fn encode(value: &T) -> Bytes {
-        // An empty body is not JSON, so the receiver reports the failure.
+        // If encoding fails, the body is empty. That is not JSON, so the receiver reports it.
         serde_json::to_vec(value).unwrap_or_default().into()
     }
 
@@ -186,7 +187,10 @@ pub(crate) fn encode_request<R: PeerRequest<L>, L>(request: &R) -> (Kind, Bytes)
 pub(crate) fn decode_response<R: PeerRequest<L>, L>(body: Bytes) -> Result<R::Response, PeerError> {
     let body = match R::ID {
         PeerCallId::Kind(_) => body,
-        PeerCallId::Name(_) => split_header(&body).1,
+        PeerCallId::Name(_) => {
+            let (_holder, response) = split_header(&body);
+            response
+        }
     };
     <R::Codec as BodyCodec<R::Response>>::decode(body).map_err(|reason| {
         tracing::warn!(kind = ?R::ID, why = %reason, "the answer of another node cannot be decoded");

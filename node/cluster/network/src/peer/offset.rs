@@ -1,6 +1,6 @@
 //! Measures the offset between a peer's wall clock and this node's.
 //!
-//! A round trip limits the offset: the peer has read its clock between the moment the ping left and
+//! A round trip bounds the offset: the peer has read its clock between the moment the ping left and
 //! the moment the response came. So the estimate is the middle of the trip, with an error of half
 //! the trip. Of the last few trips the one with the smallest error counts. Each error grows with
 //! time, because the clocks may drift apart. Trips that contradict the latest one were taken before
@@ -52,11 +52,8 @@ struct OffsetSample {
 
 impl OffsetSample {
     fn from_round_trip(trip: RoundTrip) -> Self {
-        let half = trip
-            .received_at
-            .0
-            .saturating_sub(trip.sent_at.0)
-            .div_ceil(2);
+        let trip_micros = trip.received_at.0.saturating_sub(trip.sent_at.0);
+        let half = trip_micros.div_ceil(2);
         let middle = trip.sent_wall.saturating_add(Duration::from_micros(half));
         Self {
             micros: trip

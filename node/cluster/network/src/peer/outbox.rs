@@ -198,8 +198,8 @@ impl FrameOutbox {
     }
 
     /// Lets the other tasks that are ready run once before the first message, so that their frames
-    /// leave with it. The runtime would run the writer right after the task that has woken it, and
-    /// each frame would cost a system call.
+    /// leave with it. Otherwise the runtime would run the writer right after the task that has
+    /// woken it, and each frame would cost a system call.
     pub fn poll_gathered(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let has_calls = self.calls() > 0;
         let had_gathered = std::mem::replace(&mut self.has_gathered, has_calls);
@@ -221,7 +221,7 @@ impl FrameOutbox {
         frames.extend(self.next_part());
 
         let mut bytes = 0;
-        // Packets leave capacity for the link's own calls.
+        // Tunnel packets fill at most about half a message, to leave room for the link's own calls.
         while bytes < BATCH_BYTES / 2
             && let Some(packet) = self.packets.pop_front()
         {
@@ -235,12 +235,9 @@ impl FrameOutbox {
 
         while bytes < BATCH_BYTES
             && frames.len() < BATCH_FRAMES
-            && let Some(WaitingBody {
-                call,
-                payload: load,
-            }) = self.small.pop_front()
+            && let Some(WaitingBody { call, payload }) = self.small.pop_front()
         {
-            let Some((head, body)) = load else {
+            let Some((head, body)) = payload else {
                 self.withdrawn -= 1;
                 continue;
             };
@@ -255,10 +252,8 @@ impl FrameOutbox {
     /// Takes the next part of a large body. Begins another body if few are in flight, and otherwise
     /// continues them round robin.
     fn next_part(&mut self) -> Option<Frame> {
-        let (frame, remainder) = match self
-            .large
-            .pop_front_if(|_| self.remainders.len() < MAX_BODIES_IN_FLIGHT)
-        {
+        let can_begin_body = self.remainders.len() < MAX_BODIES_IN_FLIGHT;
+        let (frame, remainder) = match self.large.pop_front_if(|_| can_begin_body) {
             Some((call, head, mut body)) => {
                 let length = body.len();
                 let part = body.split_to(MAX_PART_BYTES);

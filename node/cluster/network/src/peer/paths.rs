@@ -1,4 +1,5 @@
 //! Finds a path to a node over the links that exist, and checks the path of a packet that arrives.
+//! Tunnels use such paths to reach a node that cannot be dialled.
 //!
 //! Two nodes are *neighbours* if a direct link between them works, whichever of them has dialled
 //! it. A node that needs a path queries other nodes for their neighbours, and searches the
@@ -74,8 +75,8 @@ impl NeighbourLists {
                     continue;
                 };
                 let longer = [path.as_slice(), &[*node]].concat();
-                if let Some((_, further)) =
-                    self.0.get(node).filter(|_| longer.len() < MAX_PATH_NODES)
+                if longer.len() < MAX_PATH_NODES
+                    && let Some((_, further)) = self.0.get(node)
                 {
                     queue.push_back((longer.clone(), further.as_slice()));
                 }

@@ -1,5 +1,5 @@
-//! Detects when two processes run as one node, because their data directories are copies of one.
-//! Both would vote with the same id, and neither knows what the other has acknowledged.
+//! Detects when two processes run as one node, because their data directories are copies of each
+//! other. Both would vote with the same id, and neither knows what the other has acknowledged.
 
 use std::collections::HashMap;
 use std::sync::Arc;

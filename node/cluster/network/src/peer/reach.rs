@@ -1,4 +1,6 @@
-//! Access to the links for traffic that does not use calls: gossip, and invocations of apps.
+//! Access to the links between nodes for traffic that does not use calls: gossip, and invocations
+//! of apps. When a node's port is blocked, such traffic uses a *tunnel*, a byte stream over the
+//! links that do exist.
 
 use std::fmt;
 use std::sync::Arc;

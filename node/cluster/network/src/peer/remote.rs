@@ -1,17 +1,18 @@
 //! Manages the links to other nodes: opens them on demand, closes idle ones, and redials lost ones.
 //!
-//! Each lane to each node has at most one *keeper* task. The keeper dials, publishes the link,
-//! waits for its end, and redials after a backoff. It runs while the link is wanted: from the first
-//! call that finds no link until some time after the last loss or the last such call. A node that
-//! is removed from the directory has no keepers.
+//! A *lane* is one of the three links to a node: for Raft, for calls, and for bulk data. Each lane
+//! has at most one *keeper* task. The keeper dials, publishes the link, waits for its end, and
+//! redials after a backoff. It runs while the link is wanted: from the first call that finds no
+//! link until some time after the last loss or the last such call. A node that is removed from the
+//! address directory has no keepers.
 //!
 //! The keeper also ends when its link is idle. Otherwise one query to all nodes would leave links
 //! between all of them, and their number grows with the square of the nodes. Raft lanes stay open:
 //! they measure clocks, and carry elections.
 //!
-//! If the node's port cannot be reached, the link uses a tunnel (`tunnels`). Meanwhile the keeper
-//! keeps dialling the port. When that succeeds, new calls take the direct link, and the tunnel ends
-//! with its last call.
+//! If the node's port cannot be reached, the link uses a tunnel over other links (`tunnels`).
+//! Meanwhile the keeper keeps dialling the port. When that succeeds, new calls take the direct
+//! link, and the tunnel ends with its last call.
 
 mod lane;
 
@@ -112,9 +113,10 @@ impl RemoteNode {
         })
     }
 
-    /// Returns how the node is reached, or `None` if no lane is wanted and was dialled.
+    /// Returns how the node is reached, or `None` if no wanted lane has finished an attempt to
+    /// dial.
     ///
-    /// A tunnel takes precedence, because a direct link may be older than the fault.
+    /// A tunnel takes precedence, because a direct link may date from before the port was blocked.
     fn route(&self) -> Option<LinkRoute> {
         let wanted_lanes = self
             .lanes
@@ -140,9 +142,9 @@ impl RemoteNodes {
         directory: AddressDirectory,
         closing: CancellationToken,
     ) -> Arc<Self> {
-        let own = dialler.identity.borrow().node;
+        let local = dialler.identity.borrow().node;
         Arc::new(Self {
-            local: own,
+            local,
             dialler,
             directory,
             closing,
@@ -400,7 +402,8 @@ impl RemoteNodes {
                         .await;
                     *slot.route.lock() = None;
                     slot.mark_down(ending.text());
-                    // A call that has found the link closed waits by now, or starts the next task.
+                    // Ending here strands no call: one that has found the link closed is either
+                    // counted as waiting by now, or starts a new keeper.
                     if matches!(ending, LinkEnding::Idle)
                         && !slot.keep_or_release_keeper(Duration::ZERO)
                     {
@@ -512,7 +515,8 @@ impl RemoteNodes {
         remote: &RemoteNode,
         lane: PeerLane,
     ) -> Result<EstablishedLink, LinkDialError> {
-        // Another lane has found the port closed, so this one does not wait for it.
+        // If another lane has found the port closed, try a tunnel first, instead of waiting for the
+        // direct attempt to fail.
         if self.is_tunnelled(remote.node)
             && let Some(established) = self.dial_tunnel(remote, lane).await
         {
@@ -550,7 +554,7 @@ impl RemoteNodes {
         Some(EstablishedLink { link, peer, route })
     }
 
-    /// Tries the node's addresses in order, and forgets those at which another node responds.
+    /// Tries the node's addresses in order, and forgets those at which a different node responds.
     async fn dial(
         &self,
         remote: &RemoteNode,

@@ -1,4 +1,5 @@
-//! HTTP requests between nodes that are not calls: invocations, whose bodies are streamed.
+//! The hook for service invocations between nodes. Their bodies are streamed, so they are plain
+//! HTTP requests on the peer port, and not calls on a link.
 
 use std::sync::Arc;
 

@@ -1,4 +1,10 @@
-//! Accepts connections and links, and decides which peers may have one.
+//! Serves the peer port: accepts connections of other nodes, and decides which of them may have a
+//! link.
+//!
+//! A connection carries either one link, which begins with a *hello* that names the peer, or
+//! service invocations as plain HTTP requests. It may also arrive through a *tunnel* over other
+//! links (`tunnels`). While a cluster switches mTLS on, its nodes are *permissive*: they still
+//! accept unencrypted connections, and close them when the switch is complete.
 
 mod reader;
 
@@ -76,7 +82,7 @@ pub(super) struct LinkAcceptor {
     pub closing: CancellationToken,
     /// When cancelled, the remaining connections are cut.
     pub cut: CancellationToken,
-    /// The check for connections of other users. See
+    /// The check for connections of other users of this machine. See
     /// [`NodeLinks::refuse_other_users`](super::NodeLinks::refuse_other_users).
     pub other_users: Arc<Mutex<Option<OtherUserCheck>>>,
     /// The contacts from other clusters. See
@@ -228,9 +234,10 @@ impl PeerListener {
 
         if let Some(mut opened) = acceptor.tunnels.listen() {
             while let Some(key) = opened.recv().await {
+                let (origin, _tunnel_number) = key;
                 let from = acceptor
                     .directory
-                    .addresses(key.0)
+                    .addresses(origin)
                     .iter()
                     .find_map(|address| address.parse().ok());
                 let from = from.unwrap_or(tunnels::NO_ADDRESS);
@@ -304,7 +311,7 @@ impl PeerListener {
             Ok(Err(RefusedDialler::Gone)) | Err(_) => return,
         };
 
-        // A tunnel arrives on a link that has passed this check.
+        // A tunnel needs no check for other users: it arrives on a link that has passed it.
         let is_unencrypted = matches!(self.auth, DiallerAuth::Open);
         if is_unencrypted && !self.is_tunnel && self.belongs_to_other_user(local, from).await {
             let reason = "this cluster asks for tokens, and the node belongs to another user of \
@@ -313,6 +320,7 @@ impl PeerListener {
             self.auth = DiallerAuth::Refused(reason.into());
         }
 
+        // A refused connection stays open to receive the reason, but only if it gets a permit.
         let is_refused = matches!(self.auth, DiallerAuth::Refused(_));
         let Ok(_refused_permit) = is_refused
             .then(|| self.acceptor.refused_connections.try_acquire())
@@ -347,8 +355,8 @@ impl PeerListener {
             }
             (Some(secured), DiallerAuth::Open) => {
                 secured.no_longer_permissive().await;
-                // A link ends at once, and its node repeats what it must. An invocation cannot
-                // be repeated.
+                // A link can close at once, because its node retries the calls that matter.
+                // Invocations cannot be retried, so they get time to finish.
                 if !has_link.load(Ordering::Relaxed) {
                     ending.cancel();
                     tokio::time::sleep(PLAINTEXT_DRAIN_TIMEOUT).await;
@@ -377,8 +385,9 @@ impl PeerListener {
             .unwrap_or(true)
     }
 
-    /// Serves a connection until it ends or has had no request for a while. After `ending` it takes
-    /// no request, and ends with its last response. Any request but an invocation sets `has_link`.
+    /// Serves a connection until it ends or has had no request for a while. Once `ending` is
+    /// cancelled, it takes no new request, and ends with its last response. Any request but an
+    /// invocation sets `has_link`.
     async fn serve(
         &self,
         stream: AcceptedStream,
@@ -404,8 +413,8 @@ impl PeerListener {
         let peers = PeerServer::new(self.clone()).max_decoding_message_size(limits.message);
 
         let has_switched = self.began_permissive();
-        // The dialler may be a node that switches to mTLS a moment later. It must be able to repeat
-        // its invocations.
+        // An unencrypted peer may be a member that completes the switch to mTLS a moment after this
+        // node. Its invocations are refused in a way that lets it retry them.
         let is_late_to_switch = is_refused && has_switched && matches!(stream, Either::Left(_));
 
         let service = {
@@ -425,7 +434,8 @@ impl PeerListener {
                     .filter(|_| request.uri().path().starts_with(INVOKE_PATH))
                     .cloned();
                 has_link.fetch_or(invocations.is_none(), Ordering::Relaxed);
-                // A node that stops has its own refusal.
+                // If the whole node is stopping, the request is passed on to get the refusal for
+                // that.
                 let is_ending = ending.is_cancelled() && !self.acceptor.closing.is_cancelled();
                 if caller != RequestCaller::Unproven {
                     request.extensions_mut().insert(caller.clone());
@@ -433,10 +443,11 @@ impl PeerListener {
 
                 async move {
                     let response = match invocations {
+                        // Requests that a node has sent to a user's URL must not reach this port.
                         _ if egress::is_marked(request.headers()) => forbidden(),
                         Some(_) if is_refused && !is_late_to_switch => forbidden(),
-                        // A client may ignore the GOAWAY. This code says that the request had no
-                        // effect (RFC 9113, 8.7).
+                        // A client may ignore the GOAWAY. REFUSED_STREAM says that the request had
+                        // no effect (RFC 9113, 8.7).
                         Some(_) if is_ending || is_late_to_switch => {
                             return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
                         }
@@ -470,8 +481,8 @@ impl PeerListener {
             let ended = tokio::select! {
                 biased;
                 () = &mut closing, if !is_closing => {
-                    // If the node keeps running, the first request may be on its way, and a reset
-                    // would lose it.
+                    // Drop a connection that has never had a request only if the node stops.
+                    // Otherwise its first request may be on its way, and a reset would lose it.
                     if self.acceptor.closing.is_cancelled() && !traffic.is_in_use(&mut 0) {
                         return;
                     }
@@ -490,11 +501,13 @@ impl PeerListener {
                     tracing::trace!(error = %http2::describe(&error), "a peer's connection ended");
                     return;
                 }
-                // A refused peer has got its reason by now, so its connection can close.
+                // Keep a connection that is in use, unless its peer is refused: that one has got
+                // the reason by now.
                 Err(_) if !is_refused && traffic.is_in_use(&mut requests_seen) => {}
                 Err(_) if sent_idle_goaway => return,
                 Err(_) => {
-                    // A request that arrives at this moment is refused unprocessed and not cut off.
+                    // Close the idle connection with a GOAWAY, so that a request that arrives at
+                    // this moment is refused unprocessed, and not cut off.
                     sent_idle_goaway = true;
                     connection.as_mut().graceful_shutdown();
                 }
@@ -508,13 +521,11 @@ impl PeerListener {
         secured.iter().flatten().any(SecuredLinks::began_permissive)
     }
 
-    /// Records a hello from another cluster of the same name, if that is where `peer_hello` is
-    /// from.
+    /// Records the contact if `peer_hello` is from a different cluster with the same name.
     fn record_if_foreign(&self, local_identity: &NodeIdentity, peer_hello: &Hello) {
         let acceptor = &self.acceptor;
-        if let Some(from) = self
-            .from
-            .filter(|_| hello::is_foreign(local_identity, peer_hello))
+        if let Some(from) = self.from
+            && hello::is_foreign(local_identity, peer_hello)
         {
             acceptor.foreign.record(match self.auth {
                 DiallerAuth::Open | DiallerAuth::Verified { .. } => ForeignContact::Hello(from),
@@ -663,12 +674,8 @@ impl Peer for PeerListener {
             .spawn(tasks::TaskKind::Work, "peer-session", reader.read(inbound));
 
         let is_unencrypted = matches!(self.auth, DiallerAuth::Open);
-        let permitted_by = acceptor
-            .secured
-            .read()
-            .clone()
-            .flatten()
-            .filter(|_| is_unencrypted);
+        let secured = acceptor.secured.read().clone().flatten();
+        let permitted_by = if is_unencrypted { secured } else { None };
         Ok(Response::new(SessionOutbound::session(
             session,
             link_permit,

@@ -159,9 +159,9 @@ impl PeerSession {
 
         if !responses.is_empty() {
             self.change_and_wake(|state| {
-                responses
-                    .drain(..)
-                    .for_each(|(call, outcome)| state.queue_response(call, outcome))
+                for (call, outcome) in responses.drain(..) {
+                    state.queue_response(call, outcome);
+                }
             });
         }
         result
@@ -280,7 +280,7 @@ impl PeerSession {
                 let (work, abort) = abortable(work);
                 if let Some(earlier) = self.state.lock().cancellable.insert(call, abort) {
                     // The peer has used a call number twice and could not tell the two responses
-                    // apart.
+                    // apart, so the earlier call is aborted.
                     earlier.abort();
                 }
 
@@ -469,7 +469,7 @@ pub(super) struct SessionGuard {
     /// Counts the link as open until the stream ends.
     _link: tokio::sync::OwnedSemaphorePermit,
     /// The node's mTLS state, if it has mTLS and this link is unencrypted. The stream ends when the
-    /// node is no longer permissive.
+    /// node is no longer permissive, that is, has completed its switch to mTLS.
     permitted_by: Option<SecuredLinks>,
 }
 
@@ -506,8 +506,9 @@ impl Stream for SessionOutbound {
             })),
             Self::Session(guard) => {
                 let batch = ready!(guard.session.poll_batch(cx));
-                // The connection closes a moment later. A response sent in the meantime may contain
-                // the cluster's keys.
+                // End an unencrypted stream as soon as mTLS is required. Its connection closes only
+                // a moment later, and a response sent in the meantime could leak the cluster's
+                // keys.
                 let is_permitted = guard
                     .permitted_by
                     .as_ref()

@@ -15,7 +15,8 @@ impl RequestTraffic {
     /// Whether a request is open, or one has begun since the last call with this `seen`.
     pub fn is_in_use(&self, seen: &mut usize) -> bool {
         let begun = self.begun.load(Ordering::Relaxed);
-        std::mem::replace(seen, begun) != begun || self.open.load(Ordering::Relaxed) > 0
+        let begun_before = std::mem::replace(seen, begun);
+        begun != begun_before || self.open.load(Ordering::Relaxed) > 0
     }
 }
 

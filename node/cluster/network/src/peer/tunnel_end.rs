@@ -1,4 +1,5 @@
-//! One end of a tunnel: turns bytes into packets, and packets into bytes.
+//! One end of a *tunnel*, a byte stream over existing links to a node that cannot be dialled. It
+//! turns bytes into packets, and packets into bytes.
 //!
 //! Links keep packets in order, so a tunnel never sends one again. Each packet says how many bytes
 //! came before it. If some are missing, the tunnel ends, as a broken connection does. An end sends
@@ -32,7 +33,7 @@ pub(super) struct TunnelEnd {
     /// Bytes that have arrived and were not read yet.
     inbox: VecDeque<u8>,
     bytes_read: u64,
-    /// The value of `bytes_read` in the last packet.
+    /// The value of `bytes_read` that the last sent packet reported.
     reported: u64,
     bytes_sent: u64,
     /// How many of the sent bytes the other end has read.
@@ -129,11 +130,12 @@ impl TunnelEnd {
     }
 
     fn wake(&mut self) {
-        self.reader
-            .take()
-            .into_iter()
-            .chain(self.writer.take())
-            .for_each(Waker::wake);
+        if let Some(reader) = self.reader.take() {
+            reader.wake();
+        }
+        if let Some(writer) = self.writer.take() {
+            writer.wake();
+        }
     }
 
     /// Polls whether the other end has accepted the tunnel.
@@ -162,7 +164,7 @@ impl TunnelEnd {
     ) -> Poll<()> {
         std::task::ready!(self.poll_peek(cx));
 
-        let first = self.inbox.as_slices().0;
+        let (first, _) = self.inbox.as_slices();
         let length = first.len().min(buf.remaining());
         buf.put_slice(&first[..length]);
         self.inbox.drain(..length);

@@ -1,9 +1,9 @@
 //! Connections to nodes that cannot be dialled: byte streams in packets, over the direct links that
-//! exist.
+//! exist. Those links are the *carriers*, and the nodes at their other ends are *neighbours*.
 //!
-//! A tunnel replaces only the TCP connection. TLS and the hellos pass through it from end to end,
-//! so a relay gets no more trust than the network. A relay opens no connection for a packet: it
-//! passes the packet to a member with which it has a link, or reports that it cannot.
+//! A tunnel replaces only the TCP connection. TLS and the handshake of the link pass through it
+//! from end to end, so a relay gets no more trust than the network. A relay opens no connection for
+//! a packet: it passes the packet to a member with which it has a link, or reports that it cannot.
 //!
 //! A tunnel is tried only along a known path (`paths`). A dead node has none. It costs a few
 //! queries per round, and does not delay the attempts to dial it.
@@ -177,16 +177,16 @@ impl PeerTunnels {
             .ends
             .range((node, 0)..=(node, u64::MAX))
             .filter_map(|(_, end)| end.path());
-        let relayed = tunnels.next_back().filter(|_| {
-            !table
+        let is_neighbour = || {
+            table
                 .carriers
                 .neighbours(clock::monotonic())
                 .contains(&node)
-        });
-        let path = relayed.map_or_else(
-            || vec![table.carriers.local_node.0, node.0],
-            <[u64]>::to_vec,
-        );
+        };
+        let path = match tunnels.next_back() {
+            Some(tunnel_path) if !is_neighbour() => tunnel_path.to_vec(),
+            Some(_) | None => vec![table.carriers.local_node.0, node.0],
+        };
 
         let step = TunnelStep::Datagram.into();
         table.carriers.send(&TunnelPacket {
@@ -219,10 +219,10 @@ impl TunnelTable {
 
     fn open(&mut self, node: NodeId, now: Instant) -> Option<(TunnelKey, LinkRoute)> {
         self.search_until = now.saturating_add(SEARCH_DURATION);
-        let path = self
-            .paths(now)
-            .remove(&node)
-            .filter(|_| self.ends.len() < MAX_TUNNELS)?;
+        let path = self.paths(now).remove(&node)?;
+        if self.ends.len() >= MAX_TUNNELS {
+            return None;
+        }
 
         self.last_number = self.last_number.wrapping_add(1);
         let mut end = TunnelEnd::new(to_wire_path(&path), self.last_number, now);
@@ -249,7 +249,7 @@ impl TunnelTable {
             return Vec::new();
         }
 
-        // Each node takes the members after it, so that no member gets the links of all.
+        // Each node links to the members that follow it by id, so that the links are spread evenly.
         let local = self.carriers.local_node;
         let neighbours = self.carriers.neighbours(now);
         let successors = self
@@ -290,9 +290,10 @@ impl TunnelTable {
             return;
         }
 
+        let (neighbour, _link_number) = link;
         let origin = match paths::route_packet(
             &packet.path,
-            link.0,
+            neighbour,
             self.carriers.local_node,
             &self.members,
         ) {
@@ -319,7 +320,11 @@ impl TunnelTable {
                 }
                 None => self.refuse(packet),
             },
-            TunnelStep::Close => self.ends.get_mut(&key).into_iter().for_each(TunnelEnd::end),
+            TunnelStep::Close => {
+                if let Some(end) = self.ends.get_mut(&key) {
+                    end.end();
+                }
+            }
             TunnelStep::Ask => {
                 self.peer_search_until = now.saturating_add(SEARCH_DURATION);
                 let neighbours = self
@@ -344,11 +349,10 @@ impl TunnelTable {
                 self.neighbour_lists.record(origin, listed.collect(), now);
             }
             TunnelStep::Datagram => {
-                // If gossip does not run or has too many, the datagram is lost.
-                let _ = self
-                    .datagrams
-                    .as_ref()
-                    .map(|datagrams| datagrams.try_send((origin, packet.body.clone())));
+                // If gossip does not run or its queue is full, the datagram is lost.
+                if let Some(datagrams) = &self.datagrams {
+                    let _ = datagrams.try_send((origin, packet.body.clone()));
+                }
             }
         }
     }
@@ -360,10 +364,8 @@ impl TunnelTable {
         };
 
         if has_capacity
-            && self
-                .accepted
-                .as_ref()
-                .is_some_and(|accepted| accepted.try_send(key).is_ok())
+            && let Some(listener) = &self.accepted
+            && listener.try_send(key).is_ok()
         {
             let end = entry.insert(TunnelEnd::new(return_path(packet), packet.tunnel, now));
             end.send(&self.carriers, TunnelStep::Data, Bytes::new());
@@ -448,7 +450,8 @@ impl Drop for TunnelStream {
 
 impl fmt::Debug for TunnelStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "tunnel to {}", self.key.0)
+        let (node, _tunnel_number) = self.key;
+        write!(f, "tunnel to {node}")
     }
 }
 

@@ -1,5 +1,8 @@
-//! The final decision on a reset. The node makes it at its start, while its store is closed and it
-//! responds to no other node.
+//! The final decision on a *reset*, in which a node sets its corrupt store aside and rejoins with
+//! an empty one.
+//!
+//! The node decides at its start, while its store is closed and it responds to no other node. So
+//! two nodes cannot both give up their data because each counts on the other's.
 
 use std::io;
 use std::path::Path;
@@ -112,10 +115,12 @@ pub async fn decide_reset_without_store(
     keyring: &Keyring,
     shutdown: &ShutdownSignal,
 ) -> anyhow::Result<()> {
-    let Some(membership) = read_membership(&dir.join(MEMBERSHIP_FILE))?.filter(|_| may_reset(dir))
-    else {
+    let Some(membership) = read_membership(&dir.join(MEMBERSHIP_FILE))? else {
         return Ok(());
     };
+    if !may_reset(dir) {
+        return Ok(());
+    }
 
     if others_have_everything(dir, &membership, peers, keyring).await? {
         std::fs::rename(dir.join(MEMBERSHIP_FILE), dir.join(RESET_GRANTED_FILE))
@@ -187,7 +192,7 @@ async fn check_redundancy(membership: &FormerMembership, node: NodeId, peers: &N
     let reports = responses
         .filter_map(|(peer, response)| {
             let report = wire::Report::decode(response).ok()?;
-            // No problem of a building block affects this decision.
+            // The base catalogue suffices: no problem of a building block affects this decision.
             let report = status_report::decode(report, ProblemCatalog::BASE).ok()?;
             Some((peer.node, report))
         })

@@ -1,4 +1,5 @@
-//! Finds corrupt or outdated data on a running node, and restarts the node for a reset.
+//! Finds corrupt or outdated data on a running node, and restarts the node for a *reset*: it sets
+//! its store aside, and gets the data again from the other nodes. The parent module has the steps.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -107,7 +108,11 @@ impl DataCheck {
                 let is_corrupt = self.verify().await;
                 seen_corruptions = callboard_storage::corruption_count();
                 next_check = clock::monotonic().saturating_add(interval);
-                repair = is_corrupt.then(|| repair.unwrap_or_else(|| self.plan_repair()));
+                if !is_corrupt {
+                    repair = None;
+                } else if repair.is_none() {
+                    repair = Some(self.plan_repair());
+                }
             }
 
             match &mut repair {
@@ -122,7 +127,8 @@ impl DataCheck {
         match self.groups.verify(BYTES_PER_SECOND).await {
             Ok(()) => {
                 callboard_storage::clear_corruptions();
-                // A witness stays one, even if the corrupt file is gone.
+                // A replica that could not apply an entry (a *witness*) still counts as corrupt,
+                // even if the corrupt file is gone.
                 if !self.groups.is_corrupt() {
                     self.remove_corrupt_store().await;
                 }
@@ -167,7 +173,8 @@ impl DataCheck {
             &self.groups.witnesses(),
             remedy.advice(),
         ));
-        if repair.remedy.replace(remedy) != Some(remedy) {
+        let previous_remedy = repair.remedy.replace(remedy);
+        if previous_remedy != Some(remedy) {
             tracing::error!("the data of this node is damaged: {}", remedy.advice());
             if remedy == CorruptionRemedy::Restore {
                 self.restart_if_read_only().await;
@@ -190,8 +197,8 @@ impl DataCheck {
     /// Restarts the node, once, if corruption has made its store read-only.
     ///
     /// A compaction that hits corruption makes the store refuse all writes until it is reopened. By
-    /// then the store is marked, and compacts nothing. So after a restart, a sole replica serves
-    /// all that it can read.
+    /// then the store is marked as corrupt, and compacts nothing. So after a restart, a sole
+    /// replica serves all that it can read.
     async fn restart_if_read_only(&self) {
         let reopened = self.dir.join(REOPENED_FILE);
         if reopened.exists() || self.config.data == DataDir::Ephemeral {
@@ -224,7 +231,7 @@ impl DataCheck {
             || self.groups.data_alarms().has_dropped_writes
     }
 
-    /// Restarts this node for a reset of its older data, if the other nodes have everything and
+    /// Restarts this node for a reset of its diverged data, if the other nodes have everything and
     /// no earlier reset was refused.
     async fn restart_if_reset_is_possible(&self) {
         tokio::time::sleep(RESTART_DELAY).await;
@@ -260,8 +267,8 @@ impl DataCheck {
         // ever.
         let should_restart =
             !self.shutdown.graceful.is_cancelled() && !self.dir.join(RESET_REFUSED_FILE).exists();
-        // Such a node may have started a moment ago, and not know the others yet. Their response at
-        // the next start counts.
+        // Such a node skips the check here: it may have started a moment ago, and not know the
+        // others yet. The check at the next start decides.
         if !should_restart && !self.others_have_everything(DrainStage::Moved).await {
             tracing::error!(
                 "the other nodes do not have all data any more: this node keeps its damaged data"
@@ -277,8 +284,8 @@ impl DataCheck {
         }
 
         let membership = self.current_membership();
-        // A store with dropped writes is never removed, so the others need not have all that it has
-        // applied.
+        // A store with writes that the cluster has lost is never removed, so the others need not
+        // have all that it has applied.
         let statuses = if membership.has_dropped_writes {
             Vec::new()
         } else {

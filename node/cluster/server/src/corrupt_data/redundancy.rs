@@ -1,5 +1,5 @@
-//! Decides from the other nodes' reports whether they have everything that this node has. It does
-//! no I/O.
+//! Decides from the other nodes' reports whether they have everything that this node has. Only then
+//! may a node with corrupt data *reset*: give up its store, and rejoin with an empty one.
 
 use std::collections::BTreeMap;
 

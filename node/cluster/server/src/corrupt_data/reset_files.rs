@@ -1,4 +1,6 @@
-//! The files in which a node records its cluster membership and the progress of its reset.
+//! The files in which a node records its cluster membership and the progress of a *reset*: setting
+//! a corrupt store aside, and rejoining with an empty one. They are outside the store, which may
+//! not open.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -37,10 +39,10 @@ const LOST_WRITES_PREFIX: &str = "lost-writes-";
 pub struct FormerMembership {
     /// The node that the corrupt store belongs to.
     pub node: String,
-    /// Its cluster. Another one may have its name and the addresses of its nodes by now.
+    /// The id of its cluster. A different cluster may have the same name and addresses by now.
     pub cluster: String,
     pub recovery_generation: u64,
-    /// Whether it stored data of the cluster.
+    /// Whether it was a storage node.
     pub stored: bool,
     /// The addresses of the other nodes.
     pub others: Vec<String>,
@@ -141,7 +143,8 @@ pub fn record_rejoined(
     former: &FormerMembership,
     cluster: ClusterId,
 ) -> io::Result<()> {
-    // This comes first. Otherwise a node that ends in between would set its new store aside.
+    // Remove the grant first. Otherwise a node that crashes before the end of this function would
+    // set its new store aside.
     ignore_missing(std::fs::remove_file(dir.join(RESET_GRANTED_FILE)))?;
     if former.cluster == cluster.to_string() {
         return Ok(());

@@ -1,10 +1,11 @@
-//! Decides when a node yields to another cluster of the same name.
+//! Decides when a node yields to a different cluster of the same name that contacts its address. To
+//! yield is to create no cluster, or to stop serving, so that there are not two clusters.
 //!
 //! The more a node has to lose, the more evidence it requires. A node without a cluster yields to a
-//! hello that passes its mTLS, and to a node with other keys: it may have lost the keys of its
-//! cluster. The only member of a cluster yields only to a list of members that it has read itself,
-//! over a link that is encrypted if its own links are. A cluster of several members never yields. A
-//! datagram or a refused hello alone has no effect.
+//! hello (the first message of a link) that passes its mTLS, and to a node with different keys: it
+//! may have lost the keys of its cluster. The only member of a cluster yields only to a list of
+//! members that it has read itself, over a link that is encrypted if its own links are. A cluster
+//! of several members never yields. A datagram or a refused hello alone has no effect.
 
 use std::net::SocketAddr;
 
@@ -35,8 +36,8 @@ impl OwnAddresses {
         self.gossip.port()
     }
 
-    /// Whether this address of another cluster's member leads here. The loopback address may be of
-    /// any machine.
+    /// Whether this address of another cluster's member leads here. A loopback address could mean
+    /// any machine, so its port must match too.
     fn includes(&self, address: &str) -> bool {
         let any_port = self.scope == MemberScope::Machine && !is_loopback(host(address));
         [self.peer.clone(), self.gossip.to_string()]
@@ -55,7 +56,7 @@ pub enum ClaimEvidence {
     Listed,
     /// Its cluster does not list this address.
     NotListed,
-    /// It has dialled this address for another node, and has provided no list of members.
+    /// It has dialled this address expecting a different node, and has provided no list of members.
     Dialled,
     /// It sends to this address, and this node does not have the keys to read its members.
     OtherKeys,

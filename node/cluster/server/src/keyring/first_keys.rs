@@ -34,9 +34,11 @@ pub(super) async fn others_encrypt(
     may_set_first_keys(&state, local_node, scope, &responsive)
 }
 
-/// Checks that this permissive node may give the cluster its first keys. The error is for the log.
+/// Checks that this node, which still accepts unencrypted links, may give the cluster its first
+/// keys. The error is for the log.
 ///
-/// Only the preferred leader of the meta group queries the others: there may be thousands.
+/// Only the preferred leader of the meta group queries the others, because there may be thousands
+/// of nodes.
 pub(super) async fn check_all_encrypt(
     meta: &MetaClient,
     peers: &NodeLinks,
@@ -94,6 +96,7 @@ async fn responsive_peers(state: &MetaState, peers: &NodeLinks) -> Vec<NodeId> {
         .filter(|node| *node != local_node)
         .collect();
 
+    // Any call that every member serves will do. Only the arrival of a response matters.
     let request = BootstrapMessage::default();
     let calls: Vec<_> = others
         .iter()

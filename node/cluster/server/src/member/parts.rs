@@ -22,7 +22,8 @@ use crate::shared_dir::SHARED_STORE;
 /// How often the node checks whether its entry on this machine is still there.
 const ENTRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Periodically restores the node's entry on this machine, until the node stops.
+/// Periodically restores the node's entry, the file by which others on this machine find it, until
+/// the node stops.
 pub(super) async fn keep_entry(joined: Arc<JoinedNode>) {
     loop {
         tokio::select! {
@@ -33,17 +34,16 @@ pub(super) async fn keep_entry(joined: Arc<JoinedNode>) {
     }
 }
 
-/// Returns a function that finds the other node of this process, if this node is the shared store.
+/// Returns a function that finds the node in whose process this one runs, if this one is the store
+/// that the nodes of a machine share.
 pub(super) fn store_holder_lookup(
     joined: &JoinedNode,
 ) -> impl Fn() -> Option<NodeId> + Send + Sync + use<> {
     let (nodes, node) = (joined.local.process.nodes.clone(), joined.node());
     let is_store = joined.local.config.node_name == SHARED_STORE;
     move || {
-        nodes
-            .find_neighbour(node)
-            .filter(|_| is_store)
-            .map(|other| other.node)
+        let other = nodes.find_neighbour(node)?;
+        is_store.then_some(other.node)
     }
 }
 
@@ -114,7 +114,8 @@ pub(super) fn start_gossip(
     let node = joined.node();
     let state = joined.meta.state();
 
-    // A node that has come back as a gateway may still have the only replicas.
+    // A node that has restarted as a gateway gossips as long as it has replicas, because they may
+    // be the only ones.
     let gossips = record.role == StoredRole::Storage || !joined.groups().statuses().is_empty();
     let role = if gossips {
         ViewRole::Storage

@@ -1,4 +1,4 @@
-//! Spaces out the attempts to give a group to the same node.
+//! Spaces out the attempts to give the leadership of a group to the same node.
 //!
 //! Each attempt pauses the calls of a partition. A transfer that succeeds counts, too: a node that
 //! is unfit loses the group again, and would get it back at once.
@@ -54,7 +54,8 @@ impl TransferBackoff {
     /// Postpones the next attempt, because the node was too slow for this one. No call was paused,
     /// so the delay does not grow.
     pub fn postpone(&mut self, target: TransferTarget, now: Instant) {
-        self.attempts.entry(target).or_insert((now, 0)).0 = now;
+        let (ended, _) = self.attempts.entry(target).or_insert((now, 0));
+        *ended = now;
     }
 }
 

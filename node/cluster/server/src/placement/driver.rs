@@ -42,7 +42,8 @@ const INTACT_REPLICA_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone)]
 pub struct GroupDriver {
     pub joined: Arc<JoinedNode>,
-    /// The number of this start. The node follows the table only when the table has it.
+    /// The number of this start. The node follows the table only once its copy of the meta state
+    /// has this start's registration, which shows that the copy is recent.
     pub node_start: u64,
     pub gossip: GossipedNodes,
     pub leadership: GroupLeadership,
@@ -138,10 +139,12 @@ impl GroupDriver {
                 let backoff = backoff.clone();
                 self.spawn_step(group, &busy, async move {
                     // A mere preference does not justify a move to a slow node.
-                    if let Some(target) = transfer.filter(|_| is_preference)
+                    if is_preference
+                        && let Some(target) = transfer
                         && !driver.leadership.accepts_promptly(group, target.node).await
                     {
-                        return backoff.lock().postpone(target, clock::monotonic());
+                        backoff.lock().postpone(target, clock::monotonic());
+                        return;
                     }
 
                     driver.advance(group, &row, &status, step).await;
@@ -312,8 +315,8 @@ impl GroupDriver {
 
         let result = match &step {
             PlacementStep::AddLearner(node) => {
-                // The membership may still have an older replica of that node, which has to go
-                // first.
+                // Take the replica's id from the row: the membership may still have an older
+                // replica of that node, which has to go first.
                 let placed = row.replicas.iter().find(|placed| placed.node == *node);
                 let Some(placed) = placed else { return };
                 let address = self
@@ -407,8 +410,8 @@ pub fn awaits_intact_replica(
 
 /// Whether the table is recent enough for a group that this node leads. After a start, the node's
 /// table may be a minute old, and an old row would take away votes and replicas that the group has
-/// got since. A table that has this start is new enough, unless a member of the group has a replica
-/// id that it has not given out yet.
+/// got since. The table is new enough if it has the registration of this start, and has given out
+/// the replica ids of all members of the group.
 pub fn is_table_recent(
     state: &MetaState,
     (node, node_start): (NodeId, u64),

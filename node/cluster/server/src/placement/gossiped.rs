@@ -19,6 +19,7 @@ pub struct GossipedNodes {
 }
 
 impl GossipedNodes {
+    /// Whether the node is being drained or removed, or is stopping.
     pub fn is_leaving(&self, node: NodeId, state: &MetaState) -> bool {
         state.nodes.get(&node).is_some_and(|record| record.leaving) || self.is_stopping(node)
     }

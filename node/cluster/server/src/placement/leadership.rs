@@ -1,9 +1,9 @@
 //! Hands the leadership of groups over to other nodes.
 //!
 //! The owner of a partition first asks the other node whether it can take over. Only then does it
-//! end its epoch and send its notice, so a slow or dead successor delays no call. The
-//! transfer itself is Raft's (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section
-//! 3.10).
+//! end its epoch and send the hand-over notice with its running turns, so a slow or dead successor
+//! delays no call. The transfer itself is Raft's (Ongaro, "Consensus: Bridging Theory and
+//! Practice", 2014, section 3.10).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -209,8 +209,8 @@ impl GroupLeadership {
         }
     }
 
-    /// Waits briefly for a split that has just happened here to finish, because its child is about
-    /// to elect this node.
+    /// Waits briefly for a split that has just happened here to finish, because the new partition
+    /// is about to elect this node, and must then be handed over too.
     async fn wait_for_running_split(&self) {
         let has_split = |parent: HashRange| {
             self.joined
@@ -362,9 +362,11 @@ impl GroupLeadership {
                 .copied()
                 .filter(is_eligible)
                 .collect();
-            // Among equally close voters, each group prefers another one. Otherwise one node would
-            // get all groups.
-            if let (GroupId::Partition(partition), false) = (status.group, voters.is_empty()) {
+            // Among equally close voters, each group prefers a different one. Otherwise one node
+            // would get all groups.
+            if let GroupId::Partition(partition) = status.group
+                && !voters.is_empty()
+            {
                 let first = partition.0 as usize % voters.len();
                 voters.rotate_left(first);
             }

@@ -1,4 +1,5 @@
-//! Changes the placement table where the nodes have changed, a few rows at a time.
+//! Changes the placement table where the nodes have changed, a few rows at a time. A *row* lists
+//! the nodes that should hold one Raft group, and is *settled* once the group has moved there.
 //!
 //! Every node runs the planner, so that it knows since when a node is unresponsive. Only the leader
 //! of the meta group proposes.
@@ -33,7 +34,7 @@ const LOST_AFTER: Duration = Duration::from_secs(300);
 /// The delay after a first rejection. It is short, because the local table may only have lagged.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
 
-/// Proposes the rows of the meta group, of the partitions and of the registry's group.
+/// Proposes the rows of the meta group, of the partitions and of the service registry's group.
 pub struct PlacementPlanner {
     pub joined: Arc<JoinedNode>,
     pub gossip: GossipedNodes,
@@ -104,10 +105,13 @@ impl PlacementPlanner {
         let stops =
             |node| self.is_stopping(node, state) || self.is_corrupt_with_sole_votes(node, state);
         let is_replaced = |node| is_replaced(state, node, |other| self.gossip.is_live(other));
-        let standing = |liveness: &LivenessTracker, node| match is_replaced(node) {
-            // It must not count as a node that could come back: groups would wait for it.
-            true => NodeStanding::Out,
-            false => liveness.standing_with_stops(node, now, stops),
+        let standing = |liveness: &LivenessTracker, node| {
+            // A replaced node must not count as one that could come back: groups would wait for it.
+            if is_replaced(node) {
+                NodeStanding::Out
+            } else {
+                liveness.standing_with_stops(node, now, stops)
+            }
         };
 
         let voting_members = members(state, |node| standing(voter_liveness, node));
@@ -139,8 +143,8 @@ impl PlacementPlanner {
     /// they do not hold up the moves away from a node that is down, is leaving or has trouble with
     /// its disk.
     fn next_change(&self, state: &MetaState, members: &[PlacementNode]) -> Option<MetaCommand> {
-        // A new node counts at once. So it gets its share of the halves, and not first a replica of
-        // the whole.
+        // A new node counts at once. So partitions split first and it gets its share of the halves,
+        // instead of first copying whole partitions.
         let is_responsive = |member: &&PlacementNode| {
             matches!(member.standing, NodeStanding::Live | NodeStanding::Down)
                 && self.gossip.is_live(member.node)
@@ -165,13 +169,10 @@ impl PlacementPlanner {
                 .all(|placed| is_fit(placed.node))
         };
         let moves_wait = state.partition_map().count() < state.target_partitions() && all_are_fit();
-        split.or_else(|| {
-            if moves_wait {
-                None
-            } else {
-                self.next_move(state, members)
-            }
-        })
+        if split.is_some() || moves_wait {
+            return split;
+        }
+        self.next_move(state, members)
     }
 
     /// Returns the next move, unless too many groups are moving.
@@ -184,7 +185,7 @@ impl PlacementPlanner {
             .count();
         let may_change = |row: &PartitionRecord| {
             row.initialized
-                && (row.is_settled() && moving < self.limits.moves || is_stuck(row, members))
+                && ((row.is_settled() && moving < self.limits.moves) || is_stuck(row, members))
         };
         if !state.partitions.values().any(may_change) {
             return None;
@@ -208,7 +209,7 @@ impl PlacementPlanner {
                     row.replicas.iter().any(|old| old.replica == placed.replica)
                 };
                 let may_place = !row.is_splitting
-                    || replicas.len() == row.replicas.len() && replicas.iter().all(is_kept);
+                    || (replicas.len() == row.replicas.len() && replicas.iter().all(is_kept));
                 may_place.then_some(MetaCommand::Place {
                     partition,
                     version: row.version + 1,
@@ -260,8 +261,8 @@ fn delay_after(response: &MetaResponse, backoff: &mut Backoff) -> Option<Duratio
 
 /// Returns the command that unregisters a node that has long been down and holds no replica.
 ///
-/// Otherwise apps that come and go, each with a node of its own, would make the registry grow for
-/// ever, and each new owner waits for the leases of all nodes in it. A node that comes back
+/// Otherwise apps that come and go, each with a node of its own, would make the list of nodes grow
+/// for ever, and each new owner waits for the leases of all nodes in it. A node that comes back
 /// registers again.
 pub fn next_node_removal(
     state: &MetaState,

@@ -1,7 +1,7 @@
-//! Places the registry's group on the nodes of the meta group, because both need the same number of
-//! votes.
+//! Places the Raft group of the service registry on the nodes of the meta group, because both need
+//! the same number of votes.
 //!
-//! The first row names one node, and that node forms the group.
+//! The group's first row in the placement table names one node, and that node forms the group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,8 +30,10 @@ pub(super) fn next_registry_row(
         Some(row) if !row.initialized && !is_stuck(row, members) => return None,
         Some(row) if row.initialized => {
             let may_change = row.is_settled() || is_stuck(row, members);
-            changed_replicas(row, &to_target_row(&state.meta), state.next_replica)
-                .filter(|_| may_change)?
+            if !may_change {
+                return None;
+            }
+            changed_replicas(row, &to_target_row(&state.meta), state.next_replica)?
         }
         Some(_) | None => {
             // A node that stops cannot form the group.
@@ -62,9 +64,10 @@ pub(super) fn next_registry_row(
 
 /// The replica of `node` that has to form the group.
 fn forming_replica(row: &PartitionRecord, node: NodeId) -> Option<ReplicaId> {
-    row.replica_on(node)
-        .filter(|_| !row.initialized)
-        .map(|placed| placed.replica)
+    if row.initialized {
+        return None;
+    }
+    row.replica_on(node).map(|placed| placed.replica)
 }
 
 /// Forms the registry's group when the table says that this node has to.
@@ -109,7 +112,7 @@ async fn form_registry_as(joined: &JoinedNode, replica: ReplicaId) {
         tracing::info!(%error, "the registry's group waits for the meta group");
     }
 
-    // This node learns of the response a little later.
+    // Wait until the local meta state has the command, or the caller would form the group again.
     let is_formed = |row: &PartitionRecord| forming_replica(row, joined.node()).is_none();
     let mut meta = joined.meta.watch();
     let applied = meta.wait_for(|state| state.partitions.get(&partition).is_none_or(is_formed));

@@ -1,5 +1,6 @@
-//! Makes this node hold a replica of each group whose row names it, and drop a replica that no
-//! settled row names.
+//! Makes this node hold a replica of each Raft group whose row in the placement table names it. It
+//! drops a replica once the row no longer names it and is *settled*: the group has completed its
+//! move.
 
 use std::sync::Arc;
 
@@ -15,8 +16,8 @@ pub async fn sync_replicas(joined: Arc<JoinedNode>) {
     let mut changes = joined.groups().changes();
     loop {
         let state = joined.meta.state();
-        // The child of a running split needs this node's vote, also if the parent here has got a
-        // snapshot without it.
+        // The new partition of a running split has no row yet, so it uses its parent's. It needs
+        // this node's vote, even if the parent's replica here has skipped the split by a snapshot.
         let child = state
             .running_split()
             .map(|(parent, row)| (GroupId::Partition(parent.child()), row));

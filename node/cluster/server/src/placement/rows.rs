@@ -1,5 +1,5 @@
-//! Converts the placement table and the groups to the types of the core, and its results to rows of
-//! the table.
+//! Converts between the stored placement table, which has one *row* of nodes per Raft group, and
+//! the types with which `callboard_cluster_core` plans.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -125,7 +125,7 @@ pub(super) fn observed(status: &GroupStatus, row: &PartitionRecord) -> ObservedG
     let learners = nodes(&status.learners());
 
     // A replica that does not respond, or is missing old entries, gets neither a vote nor the
-    // leadership, however few they are.
+    // leadership, however small its lag is. So its lag is left out.
     let lag_by_node: BTreeMap<_, _> = status
         .members
         .iter()

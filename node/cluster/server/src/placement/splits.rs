@@ -2,7 +2,10 @@
 //! each partition carries them out.
 //!
 //! Few partitions are best for speed, because each commit then carries more writes. More are needed
-//! to give each node its share, and to keep a copy small enough to move.
+//! to give each node its share, and to keep a replica small enough to move.
+//!
+//! The *target* is the number of partitions that the cluster splits towards. A split divides a
+//! *parent* partition, and the new half is its *child*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,9 +88,11 @@ impl SplitProgress {
 /// Returns the command that raises the target, if `nodes` storage nodes need more partitions. A
 /// single node needs only one.
 pub(super) fn target_for_nodes(state: &MetaState, nodes: usize) -> Option<MetaCommand> {
-    let min_partitions = u32::try_from(PARTITIONS_PER_NODE * nodes)
-        .ok()
-        .filter(|_| nodes > 1 && is_auto_split_enabled(state))?;
+    if nodes <= 1 || !is_auto_split_enabled(state) {
+        return None;
+    }
+
+    let min_partitions = u32::try_from(PARTITIONS_PER_NODE * nodes).ok()?;
     raise_target(state, min_partitions)
 }
 
@@ -99,10 +104,10 @@ pub(super) fn next_split(
 ) -> Option<MetaCommand> {
     let map = state.partition_map();
     let partition = map.next_to_split().partition;
-    let row = state
-        .partitions
-        .get(&partition)
-        .filter(|_| map.count() < state.target_partitions())?;
+    let row = state.partitions.get(&partition)?;
+    if map.count() >= state.target_partitions() {
+        return None;
+    }
 
     let can_split = row.is_stable() && row.replicas.iter().all(|placed| is_fit(placed.node));
     can_split.then_some(MetaCommand::BeginSplit {
@@ -120,10 +125,10 @@ pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
 
     loop {
         let state = joined.meta.state();
-        // The few nodes of the meta group are enough to report it.
-        let stalled = progress
-            .observe(&state, clock::monotonic())
-            .filter(|_| state.meta.replica_on(joined.node()).is_some());
+        let stalled = progress.observe(&state, clock::monotonic());
+        // Every node sees a stall, but it is enough that the few in the meta group report it.
+        let is_in_meta_group = state.meta.replica_on(joined.node()).is_some();
+        let stalled = if is_in_meta_group { stalled } else { None };
         joined.tasks().problems().set(kinds::SPLIT_STALLED, stalled);
 
         let child = state.running_split().map(|(parent, _)| parent.child());
@@ -148,7 +153,8 @@ pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
             }
         }
 
-        // The beginning of an epoch is not a change of a group.
+        // Poll during a split: no change of the groups signals that the child's owner has begun its
+        // epoch.
         let keep_running = tokio::select! {
             biased;
             keep_running = wait_for_change(&joined, &mut changes) => keep_running,
@@ -173,12 +179,15 @@ async fn target_for_size(joined: &JoinedNode, state: &MetaState) -> Option<MetaC
     }
 
     let bytes = joined.groups().mean_partition_bytes().await?;
-    raise_target(state, count + 1).filter(|_| bytes > joined.local.config.split_size)
+    if bytes <= joined.local.config.split_size {
+        return None;
+    }
+    raise_target(state, count + 1)
 }
 
 /// Returns the command that raises the target to cover a split that the table does not know. After
-/// a recovery, the table may be older than a split. It then goes through the steps again, and finds
-/// the child.
+/// a recovery, the table may be older than a split. The planner then repeats the steps of that
+/// split, and finds that the child exists.
 fn forgotten_split(state: &MetaState, statuses: &[GroupStatus]) -> Option<MetaCommand> {
     let is_known = |status: &&GroupStatus| match status.group {
         GroupId::Partition(id) => state.partitions.contains_key(&id),

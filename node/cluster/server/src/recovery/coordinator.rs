@@ -1,4 +1,5 @@
-//! Runs a recovery on the node that has received the operator's request.
+//! Runs a recovery, in which the surviving nodes give up permanently lost ones, on the node that
+//! has received the operator's request.
 //!
 //! It has the two phases of a two-phase commit (Gray, "Notes on Data Base Operating Systems",
 //! 1978): every node that is left writes the proposal to disk, and only then does any of them
@@ -50,7 +51,7 @@ impl RecoveryCoordinator {
     pub async fn losses(&self) -> Result<RecoveryLosses, Error> {
         let local_node = self.store.node;
         let state = self.meta.state();
-        // Nodes may have joined since this node last received the registry.
+        // Gossip also knows nodes that have joined since this node last received the meta state.
         let up_nodes: BTreeSet<NodeId> = {
             let view = self.view.borrow();
             view.nodes()
@@ -94,8 +95,8 @@ impl RecoveryCoordinator {
             .recovery_generation
             .max(*self.peers.generation_seen().borrow());
 
-        // The first responses are seconds old by now: their leaders may have heard a node just
-        // before it was lost.
+        // Fetch the reports again. The first ones are seconds old by now, and a leader in them may
+        // have heard a node just before it was lost, which would count as a sign of life.
         let responders = reports.keys().filter(|node| **node != local_node);
         let fresh = join_all(
             responders.map(|node| async move { Some((*node, self.reports.fetch(*node).await?)) }),

@@ -1,4 +1,4 @@
-//! Why a recovery does not begin.
+//! The errors of `callboard recover`, which continues a cluster without its permanently lost nodes.
 
 /// Why a recovery does not begin. The text is for the operator who has requested it.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -16,7 +16,7 @@ pub enum Error {
          its data directory"
     )]
     NoRegistry(String),
-    /// The nodes must start again for a recovery, and these would lose their data by that.
+    /// A recovery restarts the nodes, and ephemeral nodes would lose their data.
     #[error("the cluster keeps nothing on disk (--ephemeral): start a new one")]
     Ephemeral,
     /// Gossip or a leader hears the nodes with these names, but they send no report.

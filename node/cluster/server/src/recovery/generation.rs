@@ -1,5 +1,8 @@
 //! Keeps the recovery generation of a running node up to date, and stops a node that the cluster
 //! has given up.
+//!
+//! Each recovery from permanently lost nodes raises the generation. So a node that sees a higher
+//! one among its peers, and was not offered that recovery, was counted as lost.
 
 use std::io;
 use std::time::Duration;
@@ -83,7 +86,8 @@ pub async fn follow_generation(
             }
         }
 
-        if now.saturating_since(*behind_since.get_or_insert(now)) < GRACE_PERIOD {
+        let behind_for = now.saturating_since(*behind_since.get_or_insert(now));
+        if behind_for < GRACE_PERIOD {
             continue;
         }
         if let Err(error) = write_generation(dir, highest_seen).await {

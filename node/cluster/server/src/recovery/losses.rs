@@ -1,6 +1,7 @@
 //! Computes what a cluster has lost from the reports of the surviving nodes. It does no I/O.
 //!
-//! [`callboard_cluster_core::recovery`] decides the fate of each group.
+//! [`callboard_cluster_core::recovery`] decides the fate of each group. A group's *row* is its
+//! entry in the placement table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,8 +66,9 @@ pub(crate) fn losses(
                 .and_then(|parent| ranges.get(&parent))
                 .filter(|range| range.covers(partition));
             match (unsplit.copied(), latest) {
-                // No replica is needed: the parent's has these keys. It splits again if the table
-                // has the child, or waits for it.
+                // The child needs no replica, because its parent's surviving replica has not split
+                // and still has these keys. That replica splits again if the table has the child,
+                // or expects it.
                 (Some(range), _) if fate == GroupFate::Gone || row.is_none() => {
                     let will_split_again = row.is_some() || is_running_child(state, partition);
                     let survivor = parent
@@ -90,16 +92,20 @@ pub(crate) fn losses(
                 if row.is_none()
                     || placed().any(|placed| losses.survivors.contains(&placed.node)) => {}
             (GroupFate::Unharmed, _) => {
-                losses.stranded.extend(
-                    latest.map(|(candidate, report)| (group, (candidate.node, report.replica))),
-                );
+                if let Some((candidate, report)) = latest {
+                    losses
+                        .stranded
+                        .insert(group, (candidate.node, report.replica));
+                }
             }
             (GroupFate::Alone(node), _) => {
                 if let Some(survivor) = choose_survivor(&replicas, reports, node) {
                     losses.alone.insert(group, survivor);
                 }
             }
-            (GroupFate::Gone, GroupId::Partition(partition)) => drop(losses.gone.insert(partition)),
+            (GroupFate::Gone, GroupId::Partition(partition)) => {
+                losses.gone.insert(partition);
+            }
             (GroupFate::Gone, GroupId::Meta) => {
                 let name = |node: &NodeId| state.nodes.get(node).map(|record| record.name.clone());
                 let holders: Vec<_> = placed().filter_map(|placed| name(&placed.node)).collect();
@@ -108,10 +114,10 @@ pub(crate) fn losses(
         }
     }
 
-    match losses.alone.is_empty() && losses.gone.is_empty() {
-        true => Err(Error::Unharmed),
-        false => Ok(losses),
+    if losses.alone.is_empty() && losses.gone.is_empty() {
+        return Err(Error::Unharmed);
     }
+    Ok(losses)
 }
 
 /// Divides the nodes into lost ones and survivors. The result lists no groups yet.
@@ -230,7 +236,8 @@ impl RecoveryLosses {
                 begun,
             }
         };
-        // A stranded group has its majority, so no replica has to continue alone.
+        // A stranded group is marked as `begun` already: it has its majority, so no replica has to
+        // restart as its sole voter.
         let alone = self.alone.iter().map(survivor(false));
         let stranded = self.stranded.iter().map(survivor(true));
 

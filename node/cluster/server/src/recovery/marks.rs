@@ -1,4 +1,6 @@
-//! The files in which a node keeps its recovery and the highest generation that it has seen.
+//! The files that carry a recovery from permanently lost nodes across restarts: the recovery in
+//! which this node takes part, and the highest *generation* that it has seen. Each recovery raises
+//! the generation.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -68,7 +70,7 @@ impl RecoveryMarks {
             .iter_mut()
             .filter(|survivor| survivor.node == node.0)
         {
-            // `finish` still has to bring this into the table.
+            // The entry stays, because `finish` still has to update the placement table from it.
             survivor.begun = true;
         }
         write_recovery(&self.dir.join(RECOVERY_FILE), recovery)

@@ -1,4 +1,5 @@
-//! A node's part in the two phases of a recovery.
+//! A node's part in the two phases of a recovery from permanently lost nodes. A recovery is
+//! identified by its *generation*.
 //!
 //! A recovery is proposed to every surviving node, and begins only when all of them have written it
 //! to disk. So no node is left behind when the coordinator fails halfway: a node that has the

@@ -153,9 +153,14 @@ async fn reset_partitions(
     remaining
 }
 
-/// What a command repairs: the row of a group (`Ok`) or the record of a node (`Err`). It identifies
-/// refused commands, which are not repeated.
-pub(super) type RepairTarget = Result<GroupId, NodeId>;
+/// What a command repairs. It identifies refused commands, which are not repeated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum RepairTarget {
+    /// The group's row in the placement table.
+    Group(GroupId),
+    /// The node's record.
+    Node(NodeId),
+}
 
 /// Returns the next command towards a table that names no lost node.
 pub(super) fn next_command(
@@ -166,7 +171,7 @@ pub(super) fn next_command(
 ) -> Option<(RepairTarget, MetaCommand)> {
     if state.recovery_generation < recovery.generation {
         return Some((
-            Ok(GroupId::Meta),
+            RepairTarget::Group(GroupId::Meta),
             MetaCommand::RaiseGeneration {
                 generation: recovery.generation,
             },
@@ -177,7 +182,7 @@ pub(super) fn next_command(
     let child = state.running_split().map(|(parent, _)| parent.child());
     if let Some(child) = child.filter(|child| recovery.gone.contains(&child.0)) {
         return Some((
-            Ok(GroupId::Partition(child)),
+            RepairTarget::Group(GroupId::Partition(child)),
             MetaCommand::FinishSplit { child },
         ));
     }
@@ -189,7 +194,7 @@ pub(super) fn next_command(
             .iter()
             .copied()
             .map(NodeId)
-            .filter(|node| !refused.contains(&Err(*node)))
+            .filter(|node| !refused.contains(&RepairTarget::Node(*node)))
     };
     let staying = lost().find_map(|node| {
         Some((
@@ -202,13 +207,16 @@ pub(super) fn next_command(
             leaving: true,
             ..record.clone()
         };
-        return Some((Err(node), MetaCommand::PutNode { node, record }));
+        return Some((
+            RepairTarget::Node(node),
+            MetaCommand::PutNode { node, record },
+        ));
     }
 
     // Remove the lost nodes from the rows.
     for (group, row) in state
         .placement_rows()
-        .filter(|(group, _)| !refused.contains(&Ok(*group)))
+        .filter(|(group, _)| !refused.contains(&RepairTarget::Group(*group)))
     {
         let replicas = remaining_replicas(recovery, state, local_node, group, row);
         if replicas != row.replicas {
@@ -221,7 +229,7 @@ pub(super) fn next_command(
                     replicas,
                 },
             };
-            return Some((Ok(group), command));
+            return Some((RepairTarget::Group(group), command));
         }
     }
 
@@ -232,11 +240,11 @@ pub(super) fn next_command(
             .all(|(_, row)| row.replica_on(*node).is_none())
     };
     let node = lost().find(|node| state.nodes.contains_key(node) && is_free(node))?;
-    Some((Err(node), MetaCommand::RemoveNode { node }))
+    Some((RepairTarget::Node(node), MetaCommand::RemoveNode { node }))
 }
 
 /// Returns the replicas that a row keeps. The planner may have added new ones since the recovery:
-/// they stay. A group that was moving to lost nodes only stays where it is.
+/// they stay. If all nodes to which a group was moving are lost, it stays where it is.
 fn remaining_replicas(
     recovery: &wire::Recovery,
     state: &MetaState,
@@ -251,8 +259,8 @@ fn remaining_replicas(
     let is_survivor = |placed: &&ReplicaPlacement| {
         survivor.is_some_and(|survivor| survivor.replica == placed.replica.0)
     };
-    // A partition that is gone may still have an empty replica. It waits for a leader that will
-    // never come.
+    // A partition that is gone may still have an empty replica. That one is not kept: it waits for
+    // a leader that will never come.
     let is_gone =
         matches!(group, GroupId::Partition(partition) if recovery.gone.contains(&partition.0));
     let is_kept = |placed: &&ReplicaPlacement| {

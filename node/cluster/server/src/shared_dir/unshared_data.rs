@@ -1,4 +1,5 @@
-//! Data directories of this machine whose data is not in the shared store.
+//! Data directories of this machine whose data is not in the shared store, which the machine's
+//! nodes use by default.
 //!
 //! A node that ran with `--standalone`, `--join` or `--node-name` has a directory of its own. An
 //! app that later starts without the flag does not find the state that it has saved there. So the
@@ -80,7 +81,9 @@ fn find_dirs_with_data(nodes: &Path) -> anyhow::Result<BTreeSet<PathBuf>> {
         }
 
         match data_dir::has_partition_replicas(&path, callboard_raft::held_groups) {
-            Ok(true) => drop(found.insert(path)),
+            Ok(true) => {
+                found.insert(path);
+            }
             Ok(false) => {}
             Err(error) => {
                 tracing::warn!(

@@ -1,5 +1,5 @@
-//! Detects whether nodes of other machines are in the cluster. They need the shared store in a
-//! process that they can reach.
+//! Detects whether nodes of other machines are in the cluster. They need this machine's shared
+//! store, the storage node of all its nodes, to run in a process that they can reach.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The node of the shared store: a storage node of the cluster, without an app and without APIs for
-//! callers, inside the process that holds the store.
+//! The node of the store that a machine's nodes share: a storage node of the cluster, without an
+//! app and without APIs for callers, inside the process that holds the store.
 
 use std::fs;
 use std::path::Path;
@@ -165,7 +165,8 @@ impl StoreNode {
 
         if member.has_other_storage_nodes() {
             member.hand_over(QUIESCE_TIMEOUT / 2, turn_deadline).await;
-            // Their responses pass through this process.
+            // Wait for the turns that other owners have inherited: their responses still pass
+            // through this process.
             while member.joined.owners().handed_turns() > 0 && clock::monotonic() < turn_deadline {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

@@ -1,4 +1,5 @@
-//! Tracks the start times of the problems that only a survey can see, such as a node that is down.
+//! Tracks the start times of the problems that only a *survey*, a round of reports from all nodes,
+//! can see, such as a node that is down.
 //!
 //! Nodes with replicas survey the cluster continuously, and remember when they first saw each
 //! problem. The node that serves an operator queries a few of them. So all nodes report the same

@@ -1,4 +1,8 @@
 //! Derives the status lines that an operator sees from a [`ClusterSurvey`]. It does no I/O.
+//!
+//! The lines compare plan and reality. The plan for a Raft group is its *row* in the placement
+//! table, which is *settled* once the group has reached it. The reality comes from the nodes'
+//! reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,7 +47,7 @@ pub struct ClusterSurvey {
 /// A registered node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeLine {
-    /// The node's id. A node that has lost its store has another one.
+    /// The node's id. A node that has lost its store gets a new one.
     pub node: NodeId,
     /// The value of `--node-name`, or its default. Two nodes may have the same name.
     pub name: String,
@@ -114,7 +118,7 @@ pub struct GroupLine {
 pub struct ReplicaLine {
     /// The node that has the replica, or is to get it.
     pub node: NodeId,
-    /// The replica's id. A replica that is dropped and made again has another one.
+    /// The replica's id. A replica that is dropped and made again gets a new one.
     pub replica: ReplicaId,
     /// The seat that the row assigns to the replica, or `None` if it is to be dropped.
     pub target_seat: Option<ReplicaSeat>,
@@ -169,7 +173,7 @@ pub struct TransferLine {
 /// The cluster in a few numbers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterSummary {
-    /// Storage nodes that do not leave, up or down.
+    /// Storage nodes that are not leaving, up or down.
     pub storage: usize,
     /// Registered nodes that hold no replicas, up or down.
     pub gateways: usize,
@@ -179,7 +183,7 @@ pub struct ClusterSummary {
     pub leaving: usize,
     /// Registered nodes in the state [`NodeState::Down`].
     pub down: usize,
-    /// Partitions with actors, so without the meta group and the registry.
+    /// Partitions with actors, so without the meta group and the service registry.
     pub partitions: usize,
     /// The number of partitions at which splitting stops.
     pub target_partitions: usize,
@@ -207,8 +211,9 @@ pub struct ClusterSummary {
 impl ClusterSurvey {
     /// Returns the node that represents `node` to users.
     ///
-    /// For the node of a shared store, that is the node beside the app in the same process. A store
-    /// that has not responded, or has a process to itself, represents itself.
+    /// For the node of a *shared store*, which stores the data of all nodes of a machine, that is
+    /// the node beside the app in the same process. A store that has not responded, or has a
+    /// process to itself, represents itself.
     pub fn process_node(&self, node: NodeId) -> NodeId {
         let is_store = self
             .state
@@ -323,10 +328,12 @@ impl ClusterSurvey {
         running: &BTreeSet<NodeId>,
     ) -> NodeState {
         let is_up = node == self.local_node || running.contains(&node);
-        match is_up {
-            false => NodeState::Down,
-            true if record.leaving || self.is_stopping(node) => NodeState::Leaving,
-            true => NodeState::Up,
+        if !is_up {
+            NodeState::Down
+        } else if record.leaving || self.is_stopping(node) {
+            NodeState::Leaving
+        } else {
+            NodeState::Up
         }
     }
 
@@ -376,7 +383,7 @@ impl ClusterSurvey {
         has_split.then(|| self.group_line(GroupId::Partition(parent.child()), row))
     }
 
-    /// Returns the line of the registry's group, or `None` if it does not exist yet.
+    /// Returns the line of the service registry's group, or `None` if it does not exist yet.
     pub fn registry(&self) -> Option<GroupLine> {
         let row = self.state.partitions.get(&PartitionId::REGISTRY)?;
         Some(self.group_line(GroupId::Partition(PartitionId::REGISTRY), row))

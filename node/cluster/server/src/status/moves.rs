@@ -1,5 +1,5 @@
-//! Tracks when each group began to move. The placement table has no timestamps, so each node
-//! records when it first sees a move.
+//! Tracks when each Raft group began to move to other nodes, for the status. The placement table
+//! has no timestamps, so each node records when it first sees a move.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use tokio::sync::watch;
 /// Groups that move, and when this node first saw each of them move. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct GroupMoves {
+    /// For each moving group, the version of its placement row and when that was first seen.
     seen: Arc<Mutex<BTreeMap<GroupId, (u64, Timestamp)>>>,
 }
 

@@ -1,4 +1,6 @@
 //! Derives problems from this node's own state, and announces by gossip whether the node has any.
+//! The cluster's periodic health check queries a node without replicas only if it announces
+//! problems.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +17,8 @@ use crate::joined_node::JoinedNode;
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(400);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(1_200);
 
-/// Brings the list up to date for the parts of the node that this crate does not know.
+/// Updates the problems of those parts of the node that this crate does not know, such as the
+/// building blocks.
 pub type ProblemLister = Box<dyn Fn(&NodeProblems) + Send + Sync>;
 
 /// The task that keeps this node's problems up to date, and announces them.

@@ -1,5 +1,5 @@
-//! Keeps the past events of the node's list of problems across a restart, because the stop itself
-//! causes many of them.
+//! Saves the node's *past events*: problems that are over, but stay listed for operators for a
+//! while. They must survive a restart, because the stop itself causes many of them.
 //!
 //! The file is written only when the events have changed, and it is not synced. The node keeps
 //! running if it cannot read or write the file: the log has the events, too.

@@ -1,5 +1,5 @@
 //! The one list of the cluster's problems: those that the nodes report, and those that only a
-//! survey can see. It does no I/O.
+//! *survey*, the reports of all nodes taken together, can show. It does no I/O.
 //!
 //! The status, the console, the metric and the log all show this list, and add nothing to it.
 
@@ -244,8 +244,8 @@ impl ProblemSearch<'_> {
             self.add_for_cluster([Problem::new(kinds::NO_LEADER, description, advice)]);
         }
 
-        // The halves of each split have no owner for a moment. That only lasts if a node fails, or
-        // the split stalls.
+        // The halves of each split have no owner for a moment. That is a problem only if a node
+        // fails, or the split stalls.
         let mut reported = self
             .survey
             .reports
@@ -477,8 +477,8 @@ impl ProblemSearch<'_> {
 
 /// Returns a problem if the cluster has too few replicas to survive the loss of a node.
 ///
-/// One storage node is normal on a laptop, and no problem. The commands and the console mention it
-/// themselves.
+/// One storage node is normal on a laptop, and not a problem. The commands and the console mention
+/// it themselves.
 fn too_few_replicas(survey: &ClusterSurvey, summary: &ClusterSummary) -> Option<Problem> {
     let replicas = survey
         .state
@@ -513,7 +513,7 @@ fn too_few_replicas(survey: &ClusterSurvey, summary: &ClusterSummary) -> Option<
 }
 
 /// Whether the group is a half of the running split. The reports of a survey may be one split
-/// behind its table, or ahead.
+/// behind its table, or ahead, so the previous and the next split count too.
 fn may_split_now(map: PartitionMap, group: GroupId) -> bool {
     let parents = (map.count() - 1..=map.count() + 1)
         .filter_map(|child| map.parent_range(PartitionId(child)));

@@ -1,4 +1,6 @@
-//! Surveys the state of the cluster for operators, the readiness probe, the log and the metrics.
+//! Makes *surveys*: snapshots of the cluster from the meta state, gossip, and a report of each
+//! node. Operators and the readiness probe request them, and a periodic *check* makes one for the
+//! log and the metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,10 +39,10 @@ const SURVEY_RETRY_DELAY: Duration = Duration::from_millis(100);
 const LEADER_CHANGE_TIMEOUT: Duration = Duration::from_millis(300);
 /// How many nodes are queried at a time.
 const MAX_CONCURRENT_QUERIES: usize = 256;
-/// How many nodes without replicas a check requests their problems.
+/// The maximum number of nodes without replicas that one check queries for their problems.
 const MAX_TROUBLED_NODES: usize = 64;
-/// The problems of running nodes that a check logs. Their texts have no measured values, so they
-/// stay the same.
+/// The problems of running nodes that a check logs. Their texts have no measured values, so a
+/// lasting problem is recognised by its text.
 const LOGGED_PROBLEMS: [ProblemKind; 4] = [
     kinds::DISK_SLOW,
     kinds::COPIES_BEHIND,
@@ -121,9 +123,8 @@ impl ClusterSurveyor {
             // Counted from the end of the first survey, which may have waited for a node that has
             // just stopped.
             let now = clock::monotonic();
-            if now >= *deadline.get_or_insert(now.saturating_add(LEADER_CHANGE_TIMEOUT))
-                || !is_changing(&survey)
-            {
+            let retry_until = *deadline.get_or_insert(now.saturating_add(LEADER_CHANGE_TIMEOUT));
+            if now >= retry_until || !is_changing(&survey) {
                 return survey;
             }
             tokio::time::sleep(SURVEY_RETRY_DELAY).await;
@@ -159,8 +160,12 @@ impl ClusterSurveyor {
         let mut unresponsive = BTreeSet::new();
         for (node, report) in responses {
             match report {
-                Some(report) => drop(reports.insert(node, report)),
-                None if view.is_up(node) => drop(unresponsive.insert(node)),
+                Some(report) => {
+                    reports.insert(node, report);
+                }
+                None if view.is_up(node) => {
+                    unresponsive.insert(node);
+                }
                 None => {}
             }
         }
@@ -214,7 +219,8 @@ impl ClusterSurveyor {
 
     /// Returns what is wrong with this node's replicas, reusing a recent probe if there is one.
     async fn probe_local_replicas(&self) -> Option<ReplicaFlaw> {
-        // A storage node without replicas may be waiting for those of a lost disk.
+        // A storage node is probed even without replicas: it may be waiting for those of a lost
+        // disk.
         let role = self
             .joined
             .meta
@@ -393,7 +399,8 @@ struct LastingWarning {
 impl LastingWarning {
     /// Records the result of a check. Logs `resolved_message` when a logged warning has ended.
     fn record(&mut self, warning: Option<String>, resolved_message: &str) {
-        if std::mem::replace(&mut self.previous, warning.clone()) != warning {
+        let previous = std::mem::replace(&mut self.previous, warning.clone());
+        if previous != warning {
             return;
         }
 
@@ -405,9 +412,10 @@ impl LastingWarning {
             return;
         };
 
-        if self.logged.as_ref().is_none_or(|(logged, at)| {
-            *logged != text || now.saturating_since(*at) >= WARNING_INTERVAL
-        }) {
+        let should_log = self.logged.as_ref().is_none_or(|(logged_text, logged_at)| {
+            *logged_text != text || now.saturating_since(*logged_at) >= WARNING_INTERVAL
+        });
+        if should_log {
             tracing::warn!("{text}");
             self.logged = Some((text, now));
         }

@@ -1,4 +1,4 @@
-//! Finds the method of a gRPC call by its path. Pure code.
+//! Finds the method of a gRPC call by its path.
 //!
 //! Methods of the Dapr service that this runtime does not have are known, too, so that the error
 //! can name the missing part.
@@ -52,11 +52,13 @@ pub enum ReflectionVersion {
 impl CalledMethod {
     pub fn from_path(path: &str) -> Self {
         if let Some(name) = path.strip_prefix(SERVICE) {
-            let missing = || {
-                UnsupportedApi::from_grpc_method(name)
-                    .map_or(CalledMethod::Unknown, CalledMethod::Unsupported)
+            if let Some(rpc) = ServedMethod::find(name) {
+                return CalledMethod::Dapr(rpc);
+            }
+            return match UnsupportedApi::from_grpc_method(name) {
+                Some(api) => CalledMethod::Unsupported(api),
+                None => CalledMethod::Unknown,
             };
-            return ServedMethod::find(name).map_or_else(missing, CalledMethod::Dapr);
         }
 
         match BlockMethod::find_in_own_service(path) {

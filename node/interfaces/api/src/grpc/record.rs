@@ -1,4 +1,5 @@
-//! Records a call in the metrics, the log and its trace.
+//! Records a gRPC call in the metrics, the log of API calls and its trace span. This happens on
+//! drop, so that streamed and cancelled calls are recorded too.
 
 use std::sync::Arc;
 
@@ -25,6 +26,7 @@ pub struct RpcRecord {
     pub span: Span,
     /// The status of the call, once it has ended.
     pub status: Option<Code>,
+    /// The API's error code, if the call has failed with one.
     pub code: Option<ApiCode>,
     /// The lengths of the request and of the response. `None` if the call streams.
     pub lengths: Option<[u64; 2]>,

@@ -1,8 +1,9 @@
-//! The server of the cluster API. [`callboard_admin`] has its routes and their types.
+//! The server of the cluster API, which operators use through the CLI and the console.
+//! [`callboard_admin`] has its routes and their types.
 //!
 //! A handler takes the request type of its route, and returns the response type. This module
 //! applies the rules of the route, decodes the request, calls the handler, and encodes the
-//! response. The middleware has checked the right.
+//! response. The middleware has already checked the caller's right to use the route.
 //!
 //! A handler that concerns one building block is in the module `admin` of that block. The others
 //! are below this module.
@@ -321,8 +322,8 @@ async fn openapi(_: &NodeContext, _: GetOpenapi) -> Result<RawJson, ApiError> {
 
 /// Serves `GET ready` on the public port.
 ///
-/// A readiness check writes to the log, and any unauthenticated client may request one, so requests
-/// share a recent result.
+/// A readiness check writes to the Raft log, and any unauthenticated client may request one, so
+/// requests share a recent result.
 #[derive(Default)]
 pub struct PublicReadiness(Mutex<Option<(Instant, Result<(), ApiError>)>>);
 

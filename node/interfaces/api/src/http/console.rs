@@ -1,4 +1,5 @@
-//! Leads users to the console: its login link, and the redirect of a browser.
+//! Leads users to the web console: its address and a one-time login ticket, and the redirect of a
+//! browser.
 
 use callboard_admin::cluster::{ConsoleEntry, ConsoleRole};
 use callboard_admin::requests::GetConsole;
@@ -23,9 +24,15 @@ pub async fn entry(
     role: Option<OperatorRole>,
 ) -> Result<ConsoleEntry, ApiError> {
     let secret = *node.cluster.operator_tokens.watch().borrow();
-    let login = role
-        .zip(secret)
-        .filter(|_| node.ports.console.is_some() && request.login);
+    let wants_ticket = node.ports.console.is_some() && request.login;
+    let ticket = match (role, secret) {
+        (Some(role), Some(secret)) if wants_ticket => Some(node.login_tickets.issue(
+            role,
+            secret,
+            clock::wall().as_secs(),
+        )),
+        (_, _) => None,
+    };
 
     let entry = ConsoleEntry {
         port: node.ports.console,
@@ -37,10 +44,7 @@ pub async fn entry(
             OperatorRole::Reader => ConsoleRole::Reader,
             OperatorRole::Operator => ConsoleRole::Operator,
         }),
-        ticket: login.map(|(role, secret)| {
-            node.login_tickets
-                .issue(role, secret, clock::wall().as_secs())
-        }),
+        ticket,
     };
     Ok(entry)
 }

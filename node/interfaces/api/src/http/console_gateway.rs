@@ -1,4 +1,8 @@
-//! Connects the console to the cluster API inside the process.
+//! Connects the web console to the cluster API inside the process, so that its requests pass the
+//! same rights checks as any other.
+//!
+//! A browser holds only a signed session (see `logins`), which is exchanged here for the operator
+//! token of its role.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Cross-origin requests: the origins whose web pages may call the API. Pure code.
+//! Cross-origin requests: the origins whose web pages may call the API.
 //!
 //! Without configured origins, no headers are added, and OPTIONS is a request like any other. With
 //! them, a preflight is answered here, before the token is checked. The status is always 200; the
@@ -38,13 +38,13 @@ impl CorsPolicy {
         let origins: Vec<String> = origins
             .iter()
             .map(|origin| origin.trim().to_ascii_lowercase())
-            .collect();
-        let origins: Vec<String> = origins
-            .into_iter()
             .filter(|origin| !origin.is_empty())
             .collect();
 
-        (!origins.is_empty()).then(|| Self {
+        if origins.is_empty() {
+            return None;
+        }
+        Some(Self {
             allows_any: origins.iter().any(|origin| origin == "*"),
             origins,
         })

@@ -1,4 +1,5 @@
-//! The node's metadata as JSON.
+//! Dapr's metadata API over HTTP: returns the node's metadata as JSON, and stores the pairs that
+//! callers add to it.
 
 use std::collections::BTreeMap;
 

@@ -99,12 +99,13 @@ impl ApiMiddleware {
         let started = clock::monotonic();
         let (mut head, incoming) = request.into_parts();
 
-        // An alias changes the path, so this comes before the route and the rights are decided.
+        // A route alias in the user's pipeline changes the path, so this comes before the route and
+        // the rights are decided.
         let pipeline_run = pipeline::begin(&self.admission, &mut head, client);
         let routed = self.find_route(&head);
 
-        // An import may contain values that were stored under a larger limit. An upload may be a
-        // whole bundle.
+        // These routes get a higher limit. An import may contain values that were stored under a
+        // larger limit. An upload may be a whole bundle.
         let is_admin = matches!(routed, Ok(ApiRoute::Admin(_) | ApiRoute::Ingress(_)));
         let max_body = if is_admin {
             self.max_body.max(callboard_admin::MAX_BODY)
@@ -158,7 +159,8 @@ impl ApiMiddleware {
     /// Returns the route of a request, among those that the configuration offers.
     fn find_route(&self, head: &Parts) -> Result<ApiRoute, RouteError> {
         let routed = match route::route(&head.method, head.uri.path()) {
-            // An app may use these paths itself.
+            // An app may use these paths itself, so a header that names an app makes this an
+            // invocation.
             Ok(ApiRoute::Admin(_) | ApiRoute::Registry | ApiRoute::Ingress(_))
                 if target::names_app(&head.headers) =>
             {
@@ -171,7 +173,7 @@ impl ApiMiddleware {
 
     /// Serves a request of the console, which may use only the cluster API. It passes the same
     /// limit, rights and pipeline as a request at the port. It is not in the metrics or the log of
-    /// API calls: a page would fill them.
+    /// API calls: the many requests of a page would flood them.
     pub async fn serve_console<F>(
         &self,
         request: Request<Body>,
@@ -209,9 +211,11 @@ impl ApiMiddleware {
         let right = routed
             .as_ref()
             .map_or(RouteRight::App, |route| route.right(request.method()));
-        let user = (right == RouteRight::Change)
-            .then(|| claimed_user(request.headers()))
-            .flatten();
+        let user = if right == RouteRight::Change {
+            claimed_user(request.headers())
+        } else {
+            None
+        };
 
         if matches!(right, RouteRight::Read | RouteRight::Change)
             && request.extensions().get::<ConnectionTransport>()
@@ -288,11 +292,10 @@ impl ApiMiddleware {
             .map(|trace| spans::begin(trace, routed, request));
 
         // An extension costs allocations, so only the routes that read it get one.
-        let is_needed = |trace: &&TraceContext| match routed {
-            Ok(ApiRoute::Block(route)) => route.as_dyn().reads_trace(trace),
-            Ok(_) | Err(_) => false,
-        };
-        if let Some(trace) = exchange.trace.as_ref().filter(is_needed) {
+        if let Ok(ApiRoute::Block(route)) = routed
+            && let Some(trace) = &exchange.trace
+            && route.as_dyn().reads_trace(trace)
+        {
             request.extensions_mut().insert(trace.clone());
         }
 
@@ -319,7 +322,7 @@ struct ApiExchange {
     cors: Option<CorsVerdict>,
     record: HttpRequestRecord,
     slot: Option<OpenGuard>,
-    /// The body of the request counts until the head of the response is there.
+    /// Counts the request body against the node's memory limit until the response begins.
     _memory: Arc<HeldMemory>,
 }
 

@@ -1,4 +1,5 @@
-//! `spec.httpPipeline` of the Configuration, for requests of the HTTP API.
+//! Runs the user's middleware (`spec.httpPipeline` of the Dapr Configuration), such as bearer
+//! checks and route aliases, for requests of the HTTP API.
 //!
 //! As in Dapr, it also runs for health checks. It does not run for the routes of operators, who
 //! have their own token in `Authorization`.
@@ -34,8 +35,8 @@ pub fn begin(
     // With the name of an app, such a path is an invocation.
     let is_operator_route = matches!(routed, Ok(ApiRoute::Admin(_) | ApiRoute::Ingress(_)))
         && !target::names_app(&head.headers);
-    // Operators get tokens only when the node starts. A bearer check that comes later must guard
-    // their routes, too.
+    // Operators get tokens only when the node starts. If a bearer check is configured later, their
+    // routes have no token, so the pipeline must guard them too.
     let is_unguarded = || {
         resources.api_pipeline.requires_token()
             && admission.tokens.operator_secret.borrow().is_none()

@@ -1,8 +1,10 @@
-//! The APIs of the service registry: services and instances, configuration, engines, the catalogue.
+//! Admits the HTTP and gRPC requests of the service registry, and passes them to it. Its APIs cover
+//! services and instances, configuration, engines (tenant spaces, each with a port), and the
+//! service catalogue.
 //!
 //! The HTTP API serves them. With `--registry-port` they also have their own ports, which need no
-//! API token. If names have owners, a request to a sidecar counts as one of its app: see
-//! [`RegistryAudience`].
+//! API token. If service names belong to apps (`--name-owners`), a request to a sidecar counts as
+//! one of its app: see [`RegistryAudience`].
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -165,7 +167,7 @@ impl RegistryApi {
     }
 }
 
-/// The registry at `--nacos-port` + 1000.
+/// The registry's Nacos gRPC API, at `--nacos-port` + 1000.
 #[derive(Clone)]
 pub struct NacosApi {
     api: RegistryApi,
@@ -204,10 +206,11 @@ impl NacosApi {
             response.status(),
             clock::monotonic().saturating_since(started),
         );
-        // Streams have a limit of their own.
-        response.map(|body| ServedResponse {
-            slot: slot.filter(|_| body.length_in_memory().is_some()),
-            body,
+        response.map(|body| {
+            // A stream gives up its slot, because streams have a limit of their own.
+            let is_stream = body.length_in_memory().is_none();
+            let slot = if is_stream { None } else { slot };
+            ServedResponse { body, slot }
         })
     }
 }
@@ -225,7 +228,8 @@ pub async fn handle(
         .headers
         .get(UPGRADE)
         .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"));
-    // Only the handshake of a websocket reads them again.
+    // The headers are moved rather than cloned, unless the handshake of a websocket reads them
+    // again.
     let headers = if is_websocket {
         head.headers.clone()
     } else {

@@ -1,4 +1,5 @@
-//! Finds the route of a request by its method and path. Pure code.
+//! Finds the route of a request by its method and path. This file defines the routes with the right
+//! that each needs, and `matching` matches them.
 //!
 //! The *escaped* path is first cleaned (duplicate slashes, `.` and `..`) and split. Then each
 //! parameter is decoded once; `+` is a plus. So an encoded slash does not split a segment, and an

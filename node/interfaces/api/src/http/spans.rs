@@ -56,10 +56,12 @@ fn span_name(routed: &Result<ApiRoute, RouteError>, request: &Request<Body>) -> 
     if let Ok(ApiRoute::Block(route)) = routed {
         return route.as_dyn().span_name();
     }
-    match called_app(request).filter(|_| *routed == Ok(ApiRoute::Invoke)) {
-        Some((app_id, method)) => format!("CallLocal/{app_id}/{}", method.trim_start_matches('/')),
-        None => operation(routed),
+    if *routed == Ok(ApiRoute::Invoke)
+        && let Some((app_id, method)) = called_app(request)
+    {
+        return format!("CallLocal/{app_id}/{}", method.trim_start_matches('/'));
     }
+    operation(routed)
 }
 
 /// Returns the operation of a request, without ids and keys, which may be personal data.

@@ -1,4 +1,6 @@
-//! Metrics of the cluster's health and of the node's replicas.
+//! Prometheus gauges of the cluster's health and of the node's Raft replicas, computed at each
+//! scrape. Values for the whole cluster come from this node's last survey: the reports that it has
+//! collected from all nodes.
 
 use callboard_actors::PartitionOwners;
 use callboard_cluster::status::{ClusterSummary, group_name};
@@ -32,7 +34,7 @@ pub(super) fn health_metrics(member: &ClusterMember) -> Vec<MetricFamily> {
             "callboard_lost_writes",
             "1 if this node lacks writes that it had confirmed, or keeps writes that the cluster \
              has lost.",
-            Some(f64::from(u8::from(has_lost_writes))),
+            Some(if has_lost_writes { 1.0 } else { 0.0 }),
         ),
         gauge(
             "callboard_nodes_may_fail",
@@ -46,7 +48,7 @@ pub(super) fn health_metrics(member: &ClusterMember) -> Vec<MetricFamily> {
             summary
                 .as_ref()
                 .and_then(|all| all.needed_zones.as_ref())
-                .map(|zones| f64::from(u8::from(zones.is_empty()))),
+                .map(|zones| if zones.is_empty() { 1.0 } else { 0.0 }),
         ),
         gauge(
             "callboard_storage_nodes",
@@ -99,13 +101,11 @@ fn problem_metrics(member: &ClusterMember) -> MetricFamily {
                 ("kind", kind.name().to_owned()),
                 ("severity", kind.severity().to_owned()),
             ];
-            samples.push((
-                labels,
-                problems
-                    .iter()
-                    .filter(|entry| entry.problem.kind == kind)
-                    .count() as f64,
-            ));
+            let count = problems
+                .iter()
+                .filter(|entry| entry.problem.kind == kind)
+                .count();
+            samples.push((labels, count as f64));
         }
     }
 
@@ -168,24 +168,25 @@ pub(super) fn replica_metrics(
             "callboard_partition_lease_age_seconds",
             "Time since a quorum last answered this node, where it is the group's leader.",
             &|status| {
-                Some(
-                    status
-                        .quorum_ack
-                        .filter(|_| status.is_leader())?
-                        .as_secs_f64(),
-                )
+                if !status.is_leader() {
+                    return None;
+                }
+                Some(status.quorum_ack?.as_secs_f64())
             },
         ),
         per_replica(
             "callboard_partition_lag_entries",
             "Entries that the slowest copy lacks, on the leader.",
             &|status| {
+                if !status.is_leader() {
+                    return None;
+                }
                 let lag = status
                     .members
                     .keys()
                     .filter_map(|replica| status.lag(*replica))
                     .max();
-                Some(lag.filter(|_| status.is_leader())? as f64)
+                Some(lag? as f64)
             },
         ),
         per_replica(

@@ -1,4 +1,5 @@
-//! Metrics of the node's peer links, certificate and gossip.
+//! Prometheus metrics of the node's links to other nodes, their certificate, and gossip. They are
+//! read from the network's own counters at each scrape.
 
 use std::sync::atomic::Ordering;
 

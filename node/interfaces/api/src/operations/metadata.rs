@@ -32,7 +32,8 @@ const VERSION_KEY: &str = "daprRuntimeVersion";
 const STORE_CAPABILITIES: [&str; 4] = ["ETAG", "TRANSACTIONAL", "TTL", "ACTOR"];
 /// The features that are on by default. Only `HotReload` can be switched off.
 const FEATURES: [&str; 2] = ["ActorStateTTL", "HotReload"];
-/// Dapr hosts these internal actor types while a worker is connected, and tools wait for them.
+/// Dapr hosts these internal actor types while a workflow worker is connected. They are listed here
+/// too, because tools wait for them.
 const WORKFLOW_ACTORS: [&str; 3] = ["activity", "retentioner", "workflow"];
 
 /// The response of the metadata API.
@@ -173,7 +174,8 @@ pub struct MetadataSources<'a> {
     /// The number of open streams of workflow workers.
     pub workers: usize,
     pub resources: &'a Resources,
-    /// The subscriptions of all three kinds, including those whose component does not exist.
+    /// The subscriptions of all three kinds (declarative, programmatic and streaming), including
+    /// those whose component does not exist.
     pub subscriptions: Vec<Arc<TopicSubscription>>,
     pub extended: &'a BTreeMap<String, String>,
 }
@@ -240,7 +242,7 @@ fn enabled_features(resources: &Resources) -> Vec<&str> {
     let configuration = &resources.configuration;
     let defaults = FEATURES
         .into_iter()
-        .take(if configuration.hot_reload { 2 } else { 1 });
+        .filter(|name| configuration.hot_reload || *name != "HotReload");
     let configured = configuration
         .features
         .iter()
@@ -400,10 +402,12 @@ pub fn set(
 ) -> Result<(), ApiError> {
     let mut extended = extended.write();
     let others = extended.iter().filter(|(other, _)| **other != key);
-    let (keys, bytes) = others.fold(
-        (1, key.len() + value.len()),
-        |(keys, bytes), (key, value)| (keys + 1, bytes + key.len() + value.len()),
-    );
+    let mut keys = 1;
+    let mut bytes = key.len() + value.len();
+    for (other_key, other_value) in others {
+        keys += 1;
+        bytes += other_key.len() + other_value.len();
+    }
     if keys > MAX_EXTENDED_KEYS || bytes > MAX_EXTENDED_BYTES {
         let message = format!(
             "metadata holds at most {MAX_EXTENDED_KEYS} keys and {MAX_EXTENDED_BYTES} bytes"

@@ -1,4 +1,5 @@
-//! Finds the node that has opened a stream.
+//! Finds the node that has opened a TCP stream to a relay, so that the stream counts against that
+//! node's bandwidth.
 //!
 //! All streams come from 127.0.0.1, so the address does not identify the caller. However, the
 //! kernel lists each connection with the inode of its socket, and the sockets of each process: see
@@ -52,11 +53,10 @@ impl StreamCallers {
             .started_at
             .is_none_or(|started_at| started_at <= requested_at)
         {
-            tokio::time::sleep_until(
-                scan.started_at
-                    .map_or(requested_at, |started_at| started_at + MIN_SCAN_INTERVAL),
-            )
-            .await;
+            let next_scan_at = scan
+                .started_at
+                .map_or(requested_at, |started_at| started_at + MIN_SCAN_INTERVAL);
+            tokio::time::sleep_until(next_scan_at).await;
             let started_at = Some(Instant::now());
             let nodes = self.nodes.lock().clone();
             let owners = tokio::task::spawn_blocking(move || read_owners(&nodes))
@@ -114,7 +114,8 @@ fn parse_connection(line: &str) -> Option<(CallerSocket, u64)> {
     let mut fields = line.split_whitespace();
     let local = parse_address(fields.nth(1)?)?;
     let remote = parse_address(fields.next()?)?;
-    Some(((local, remote), fields.nth(6)?.parse().ok()?))
+    let inode = fields.nth(6)?.parse().ok()?;
+    Some(((local, remote), inode))
 }
 
 /// Parses a hexadecimal `host:port`. The kernel prints the four bytes of the host as one number, in

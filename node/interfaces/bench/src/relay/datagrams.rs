@@ -1,4 +1,5 @@
-//! Carries UDP datagrams between nodes.
+//! Carries UDP datagrams between nodes, with the delay and loss of the emulated network (see
+//! `relay`).
 //!
 //! A datagram leaves through the socket of its sender's relay. So the receiver sees the address
 //! that the sender advertises, and its response passes a relay, too. Datagrams of other programs
@@ -36,7 +37,8 @@ pub async fn serve(port: DatagramPort, senders: DatagramPorts) {
     let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
 
     loop {
-        // An error reports an earlier datagram that did not arrive.
+        // An error only reports that an earlier datagram did not arrive, so the socket is still
+        // usable.
         let Ok((length, from)) = port.socket.recv_from(&mut buffer).await else {
             continue;
         };
@@ -44,6 +46,7 @@ pub async fn serve(port: DatagramPort, senders: DatagramPorts) {
             continue;
         };
 
+        // Removes the finished tasks, so that `len` counts only datagrams in flight.
         while in_flight.try_join_next().is_some() {}
         let conditions = port.node.conditions();
         if conditions.blocked

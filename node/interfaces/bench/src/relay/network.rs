@@ -1,4 +1,5 @@
-//! The relays of all nodes of a cluster, and the thread that runs them.
+//! The relays of all nodes of a cluster, and the thread that runs them. A relay stands in front of
+//! one node, and slows its traffic down to emulate a network.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,5 +1,5 @@
-//! The state of one node's relay, and the model that computes when bytes pass through it. The model
-//! takes the time as an argument and never sleeps.
+//! The state of one node's relay (the proxy that emulates its network link), and the model that
+//! computes when bytes pass through it. The model takes the time as an argument and never sleeps.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
@@ -61,6 +61,8 @@ pub struct NodeRelay {
     address: SocketAddr,
     /// Where the node itself listens.
     pub(super) target: SocketAddr,
+    /// The process id of the node's parent, by which the streams that the node opens are
+    /// recognized.
     pub(super) supervisor: OnceLock<u32>,
     conditions: watch::Sender<LinkConditions>,
     uplink: Mutex<LinkQueue>,

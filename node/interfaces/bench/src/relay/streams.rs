@@ -1,4 +1,4 @@
-//! Carries TCP streams through a delay line.
+//! Carries TCP streams between nodes through a delay line: a queue that emulates a slow network.
 //!
 //! One half reads chunks and records when each is due, and the other half writes them at that time.
 //! Many chunks are thus in flight at once, so the delay does not limit the throughput. The reading
@@ -59,6 +59,7 @@ pub async fn serve(listener: TcpListener, callee: Arc<NodeRelay>, callers: Arc<S
             sleep(ACCEPT_BACKOFF).await;
             continue;
         };
+        // Removes the finished tasks, so that `len` counts only open streams.
         while streams.try_join_next().is_some() {}
         streams.spawn(relay_stream(
             inbound,
@@ -97,6 +98,7 @@ async fn relay_stream(
         if let Some(caller) = callers.find(from, ends.callee.address()).await {
             ends.caller.get_or_init(|| caller);
         }
+        // The end of the lookup must not end the `select!` below.
         std::future::pending().await
     };
 

@@ -1,4 +1,5 @@
-//! A cluster that grows node by node, and whose nodes reach each other only through relays.
+//! The cluster on which `callboard bench scaling` measures. It grows node by node, and its nodes
+//! reach each other only through relays, which emulate a slow network.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
@@ -23,12 +24,12 @@ use crate::scenario::SidecarTarget;
 use crate::wire::PreparedRequest;
 
 /// Nodes listen for each other on the loopback addresses that follow this one. No outgoing
-/// connection takes a port there.
+/// connection takes a port there, so a port that was found free stays free until the node binds it.
 const BASE_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 78, 0, 0);
 /// How long all moves after a change may take.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long the cluster must stay unchanged to count as settled, because another plan may follow
-/// the last move.
+/// How long the cluster must stay unchanged to count as settled, because the cluster may plan
+/// further moves after the last one.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a list of requests may take, if each is sent once.
@@ -153,11 +154,9 @@ impl<'a> RelayedCluster<'a> {
             format!("--dapr-internal-grpc-port={port}"),
             format!("--advertise={}", relay.address().ip()),
         ];
-        flags.extend(
-            self.nodes
-                .first()
-                .map(|first| format!("--join={}", first.relay.address())),
-        );
+        if let Some(first) = self.nodes.first() {
+            flags.push(format!("--join={}", first.relay.address()));
+        }
 
         let name = format!("node-{number}");
         let launch = BenchNodeLaunch {
@@ -312,7 +311,7 @@ pub fn closed_loop(
 ) -> LoadPlan {
     let arrival = ArrivalModel::Closed;
     LoadPlan {
-        servers: servers,
+        servers,
         requests,
         connections,
         arrival,

@@ -42,7 +42,7 @@ spec: { type: state.callboard, version: v1, metadata: [{ name: partitionBy, valu
 ";
 
 /// Measures the share of all writes that the busiest node stores, for actors and for a state store
-/// that places each key by itself.
+/// that spreads its keys over all partitions.
 pub async fn busiest_share(mut cluster: RelayedCluster<'_>) -> anyhow::Result<ScalingCell> {
     let resources = tempfile::TempDir::new().context("make a folder for the resources")?;
     std::fs::write(resources.path().join("store.yaml"), SPREAD_STORE)
@@ -58,6 +58,7 @@ pub async fn busiest_share(mut cluster: RelayedCluster<'_>) -> anyhow::Result<Sc
     let replicas = status["replicas"]
         .as_f64()
         .context("the status has no number of copies")?;
+    // Each write adds one log entry per replica, so the share of writes is that much higher.
     let actors_share = replicas * max_log_entry_share(&cluster, Scenario::ReadWrite).await?;
     let store_share = replicas * max_log_entry_share(&cluster, Scenario::State).await?;
     let even_share = replicas / MANY_NODES as f64;
@@ -92,7 +93,8 @@ async fn max_log_entry_share(
         .zip(before)
         .map(|(after, before)| after - before)
         .collect();
-    Ok(added.iter().copied().fold(0.0, f64::max) / added.iter().sum::<f64>())
+    let busiest = added.iter().copied().fold(0.0, f64::max);
+    Ok(busiest / added.iter().sum::<f64>())
 }
 
 async fn log_entries(cluster: &RelayedCluster<'_>) -> anyhow::Result<Vec<f64>> {
@@ -213,8 +215,8 @@ async fn limited_rate(
     nodes: usize,
 ) -> anyhow::Result<LimitedRun> {
     cluster.grow(BenchNodeRole::StorageWithApp, nodes).await?;
-    // The last node has actor ids of its own. So no actor is active in an app that was chosen
-    // before the growth.
+    // Each node's target has its own actor ids. Those of the newest node are unused, so no actor is
+    // still active in an app that was chosen before the cluster grew.
     let target = &cluster.nodes[nodes - 1].target;
     let turns: Arc<[_]> = (0..target.actors)
         .map(|actor| target.fill(actor, LARGE_VALUE_BYTES).into())

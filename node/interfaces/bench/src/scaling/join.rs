@@ -5,7 +5,7 @@
 //! replica of a partition existed. That part does not depend on the data.
 //!
 //! The cluster has one partition, because only a few partitions move at a time: with more, the
-//! figure would depend on the position of the rows in that queue. The rows must arrive as a
+//! figure would depend on when the partition with the rows is moved. The rows must arrive as a
 //! snapshot, as they do in a long-running cluster.
 
 use std::collections::BTreeMap;
@@ -36,7 +36,9 @@ const REQUESTS_PER_BATCH: usize = 100;
 /// A node purges a log when it flushes its state, if the log has 1,024 entries. With this memory,
 /// it flushes after 16 MiB of log.
 const STORE_MEMORY: &str = "64Mi";
+/// Enough writes to exceed the 1,024 entries that a purge needs.
 const SMALL_WRITES: usize = 1_100;
+/// Enough writes to exceed the 16 MiB that cause a flush.
 const LARGE_WRITES: usize = 17;
 const LARGE_BYTES: usize = 1 << 20;
 /// The time that the node gets for that flush and purge.
@@ -112,20 +114,18 @@ async fn purge_log(node: &RelayedNode) -> anyhow::Result<()> {
     let small = std::iter::repeat_n(filler(1), SMALL_WRITES);
     let large = std::iter::repeat_n(filler(LARGE_BYTES), LARGE_WRITES);
 
-    send_once(
-        [node.target.dapr].into(),
-        small.chain(large).chain([filler(1)]).collect(),
-        1,
-    )
-    .await?;
+    // The last write makes the value small again, so that it adds nothing to the snapshot.
+    let writes = small.chain(large).chain([filler(1)]).collect();
+    let connections = 1;
+    send_once([node.target.dapr].into(), writes, connections).await?;
     tokio::time::sleep(PURGE_TIME).await;
     Ok(())
 }
 
 async fn write_rows(node: &RelayedNode, rows: u32) -> anyhow::Result<()> {
     let row = |number: u32| {
-        // Random values do not get smaller if a link compresses them. In JSON, a value has two
-        // quotes.
+        // Random values do not get smaller if a link compresses them. Two bytes of each value are
+        // its JSON quotes.
         json!({
             "key": format!("{number:0KEY_BYTES$}"),
             "value": app::random_text(VALUE_BYTES - 2),
@@ -144,7 +144,8 @@ async fn write_rows(node: &RelayedNode, rows: u32) -> anyhow::Result<()> {
             .take(REQUESTS_PER_BATCH)
             .map(request)
             .collect();
-        send_once([node.target.dapr].into(), batch, 2).await?;
+        let connections = 2;
+        send_once([node.target.dapr].into(), batch, connections).await?;
     }
     Ok(())
 }

@@ -21,6 +21,8 @@ use crate::wire::PreparedRequest;
 
 /// The number of connections that write to one partition at the same time.
 pub const CONNECTIONS: usize = 32;
+/// A single connection sends its requests one after the other.
+const ONE_CONNECTION: usize = 1;
 /// The time without a write after which a partition stops sending its own heartbeats.
 pub const IDLE_TIME: Duration = Duration::from_secs(3);
 const STORAGE_NODES: usize = 3;
@@ -64,7 +66,12 @@ pub async fn turn_after_idle(
     let mut latencies = LatencyRecorder::default();
     for _ in 0..=args.duration.as_secs() / IDLE_TIME.as_secs() {
         tokio::time::sleep(IDLE_TIME).await;
-        let outcome = send_once([owner.target.dapr].into(), Arc::clone(&turn), 1).await?;
+        let outcome = send_once(
+            [owner.target.dapr].into(),
+            Arc::clone(&turn),
+            ONE_CONNECTION,
+        )
+        .await?;
         latencies.merge(&outcome.latencies);
     }
     Ok(latency_cell(args, &latencies))
@@ -83,15 +90,19 @@ pub async fn gateway_turn(
         .next()
         .context("there is no gateway")?;
     let turn = requests(Scenario::HotReadWrite, gateway)?;
-    send_once([gateway.target.dapr].into(), Arc::clone(&turn), 1)
-        .await
-        .context("activate the actor")?;
+    send_once(
+        [gateway.target.dapr].into(),
+        Arc::clone(&turn),
+        ONE_CONNECTION,
+    )
+    .await
+    .context("activate the actor")?;
 
     cluster.set_network(LinkConditions::with_round_trip(args.round_trip));
     let outcome = run_without_errors(closed_loop(
         [gateway.target.dapr].into(),
         turn,
-        1,
+        ONE_CONNECTION,
         args.duration,
     ))
     .await?;
@@ -117,18 +128,21 @@ async fn find_owner(
     write: &PreparedRequest,
 ) -> anyhow::Result<RelayedNode> {
     let before = cluster.get("partitions").await?;
-    send_once(cluster.addresses(), vec![write.clone(); PROBES].into(), 1)
-        .await
-        .context("find the owner")?;
+    send_once(
+        cluster.addresses(),
+        vec![write.clone(); PROBES].into(),
+        ONE_CONNECTION,
+    )
+    .await
+    .context("find the owner")?;
     let after = cluster.get("partitions").await?;
 
     let [before, after] =
         [&before, &after].map(|response| response["partitions"].as_array().into_iter().flatten());
     let busiest = before.zip(after).max_by_key(|(before, after)| {
-        after["lastLog"]
-            .as_u64()
-            .zip(before["lastLog"].as_u64())
-            .map(|(after, before)| after.saturating_sub(before))
+        let index_after = after["lastLog"].as_u64()?;
+        let index_before = before["lastLog"].as_u64()?;
+        Some(index_after.saturating_sub(index_before))
     });
     let (_, partition) = busiest.context("the cluster has no partition")?;
 

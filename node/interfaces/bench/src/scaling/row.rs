@@ -1,4 +1,5 @@
-//! The rows and cells of the scaling table.
+//! The rows and cells of the table that `callboard bench scaling` prints. Times are given in round
+//! trips of the emulated network, so that they depend little on the machine.
 
 use std::fmt;
 

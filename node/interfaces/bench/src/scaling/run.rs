@@ -1,4 +1,5 @@
-//! Measures the rows one after the other, and prints the table.
+//! Runs `callboard bench scaling`: measures each row of its table on a new cluster, once per
+//! compared binary, and prints the table.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -28,7 +29,8 @@ const FAILED: &str = "failed";
 ///
 /// The measurement cannot begin, or the table cannot be printed.
 pub fn run(args: &ScalingBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
-    // The relays have two descriptors for each link of the cluster.
+    // The relays need two descriptors for each link of the cluster, so raise the soft limit as far
+    // as possible.
     let hard_limit = getrlimit(Resource::Nofile).maximum;
     setrlimit(
         Resource::Nofile,
@@ -39,10 +41,10 @@ pub fn run(args: &ScalingBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     )
     .context("raise the limit of open files")?;
 
-    let first = args
-        .binary
-        .clone()
-        .map_or_else(deployment::default_binary, Ok)?;
+    let first = match &args.binary {
+        Some(path) => path.clone(),
+        None => deployment::default_binary()?,
+    };
     let binaries: Vec<_> = std::iter::once(first)
         .chain(args.compare.iter().cloned())
         .collect();
@@ -87,10 +89,10 @@ async fn measure_rows(
         let mut line = vec![title.clone()];
         for binary in binaries {
             let result = measure_cell(*row, args, env, binary, deployments).await;
-            let text = result.as_ref().map_or_else(
-                |error| format!("{FAILED}: {error:#}"),
-                ScalingCell::to_string,
-            );
+            let text = match &result {
+                Ok(cell) => cell.to_string(),
+                Err(error) => format!("{FAILED}: {error:#}"),
+            };
             eprintln!("{title}, {}: {text}", binary.display());
             line.push(if result.is_ok() {
                 text

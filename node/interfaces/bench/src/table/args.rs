@@ -1,4 +1,4 @@
-//! The flags of the table.
+//! The flags of `callboard bench table`, the summary of what a node's main operations cost.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

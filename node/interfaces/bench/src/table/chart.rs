@@ -1,5 +1,5 @@
 //! Draws the CPU time per request as a bar chart in SVG, for the rows that run at their
-//! highest rate.
+//! highest rate. The unit is H: the CPU time that a plain proxy needs for one request.
 //!
 //! The chart has no background, and its colours are of middle brightness. So it is readable on
 //! light and dark pages.
@@ -38,7 +38,7 @@ pub fn svg(results: &TableResults) -> String {
     let max_h = rows
         .iter()
         .flat_map(|(_, bars)| bars)
-        .map(|(_, h, _)| *h)
+        .map(|bar| bar.cpu_in_h)
         .fold(1.0, f64::max);
 
     let mut parts = vec![text(
@@ -63,7 +63,12 @@ pub fn svg(results: &TableResults) -> String {
 
     for (row, bars) in rows.iter().filter(|(_, bars)| !bars.is_empty()) {
         parts.push(text(BARS_LEFT - 10, y, "end", row.title()));
-        for (binary, h, rate) in bars {
+        for ChartBar {
+            binary,
+            cpu_in_h: h,
+            rate,
+        } in bars
+        {
             let colour = if row.is_reference() {
                 GREY
             } else {
@@ -88,13 +93,25 @@ pub fn svg(results: &TableResults) -> String {
     )
 }
 
-/// Returns the index, the CPU time in H and the rate of each binary that was measured in `row`.
-fn row_bars(results: &TableResults, row: BenchRow) -> Vec<(usize, f64, f64)> {
+/// The figures of one binary in one row.
+struct ChartBar {
+    /// The index of the binary.
+    binary: usize,
+    cpu_in_h: f64,
+    rate: f64,
+}
+
+/// Returns a bar for each binary that was measured in `row`.
+fn row_bars(results: &TableResults, row: BenchRow) -> Vec<ChartBar> {
     (0..results.binaries.len())
         .filter_map(|binary| {
             let cpu_in_h = results.median(row, binary, BenchFigure::H)?;
             let rate = results.median(row, binary, BenchFigure::Rate)?;
-            Some((binary, cpu_in_h, rate))
+            Some(ChartBar {
+                binary,
+                cpu_in_h,
+                rate,
+            })
         })
         .collect()
 }

@@ -1,5 +1,8 @@
-//! Writes the results as a table in Markdown. Its columns are aligned, so that it is also readable
-//! in a terminal.
+//! Writes the results of `callboard bench table` in Markdown. The columns are aligned, so that the
+//! table is also readable in a terminal.
+//!
+//! *H* is the CPU time that a plain proxy needs for one request, and *cs* stands for context
+//! switches. `binary` is an index into the compared `callboard` binaries.
 
 use callboard_util::human;
 
@@ -15,20 +18,21 @@ pub fn table(results: &TableResults) -> String {
     let mut header = vec![String::new()];
     for (binary, name) in results.binaries.iter().enumerate() {
         header.push(name.clone());
-        header.extend((binary > 0).then(|| format!("{} / {name}", results.binaries[0])));
+        if binary > 0 {
+            header.push(format!("{} / {name}", results.binaries[0]));
+        }
     }
 
     let mut lines = vec![header];
     for row in &results.rows {
         let mut line = vec![row.title().to_owned(), format_cell(results, *row, 0)];
         for binary in 1..results.binaries.len() {
-            line.extend(match row.is_reference() {
-                true => [String::new(), String::new()],
-                false => [
-                    format_cell(results, *row, binary),
-                    format_ratios(results, *row, binary),
-                ],
-            });
+            if row.is_reference() {
+                line.extend([String::new(), String::new()]);
+            } else {
+                line.push(format_cell(results, *row, binary));
+                line.push(format_ratios(results, *row, binary));
+            }
         }
         lines.push(line);
     }
@@ -55,7 +59,7 @@ const fn displayed_figures(row: BenchRow) -> (&'static [BenchFigure], usize) {
 
 fn format_cell(results: &TableResults, row: BenchRow, binary: usize) -> String {
     let (figures, _) = displayed_figures(row);
-    let values: Vec<_> = figures
+    let mut values: Vec<_> = figures
         .iter()
         .map(|figure| (*figure, results.median(row, binary, *figure)))
         .collect();
@@ -63,12 +67,12 @@ fn format_cell(results: &TableResults, row: BenchRow, binary: usize) -> String {
         return "-".to_owned();
     }
 
-    let errors = Some(results.errors(row, binary))
-        .filter(|errors| *errors > 0.0)
-        .map(|errors| (Errors, Some(errors)));
+    let errors = results.errors(row, binary);
+    if errors > 0.0 {
+        values.push((Errors, Some(errors)));
+    }
     values
         .into_iter()
-        .chain(errors)
         .map(|(figure, value)| format_with_unit(figure, value))
         .collect::<Vec<_>>()
         .join(", ")

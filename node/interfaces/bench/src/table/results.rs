@@ -1,4 +1,5 @@
-//! The figures of all rounds, and their medians.
+//! Collects the figures of `callboard bench table`. Each row is measured in several rounds, and the
+//! median is shown, so that one disturbed run does not distort it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +62,8 @@ impl TableResults {
         let mut values: Vec<_> = self.values(row, binary, figure).collect();
         values.sort_by(f64::total_cmp);
         let upper = values.get(values.len() / 2)?;
-        Some(upper.midpoint(values[(values.len() - 1) / 2]))
+        let lower = values[(values.len() - 1) / 2];
+        Some(upper.midpoint(lower))
     }
 
     /// Returns the total number of failed requests in all rounds. A median would hide a round with

@@ -1,4 +1,8 @@
-//! Measures the rows of the table in rounds, and prints it.
+//! Runs `callboard bench table`: measures its rows in rounds, and prints it.
+//!
+//! Each round first measures a plain proxy. Its CPU time per request, *H*, is the unit for the
+//! other runs of that round, which cancels out changes in the machine's speed. A *setup* is the set
+//! of nodes that some rows need (see `row`).
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -33,10 +37,10 @@ const QUIESCE_TIME: Duration = Duration::from_secs(1);
 ///
 /// A server does not start or stopped during the measurement, or the chart cannot be written.
 pub fn run(args: &TableBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
-    let first = args
-        .binary
-        .clone()
-        .map_or_else(deployment::default_binary, Ok)?;
+    let first = match &args.binary {
+        Some(path) => path.clone(),
+        None => deployment::default_binary()?,
+    };
     let binaries: Vec<_> = std::iter::once(first)
         .chain(args.compare.iter().cloned())
         .collect();
@@ -52,7 +56,8 @@ pub fn run(args: &TableBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
         measure(
             args,
             env,
-            (&binaries, config_dir.path()),
+            &binaries,
+            config_dir.path(),
             deployments,
             &mut results,
         )
@@ -102,7 +107,8 @@ pub async fn three_node_turn_rate(
     measure(
         &args,
         env,
-        (&[binary.to_owned()], config_dir.path()),
+        &[binary.to_owned()],
+        config_dir.path(),
         deployments,
         &mut results,
     )
@@ -119,14 +125,15 @@ pub async fn three_node_turn_rate(
 async fn measure(
     args: &TableBenchArgs,
     env: &ProcessEnv,
-    (binaries, config_dir): (&[PathBuf], &Path),
+    binaries: &[PathBuf],
+    config_dir: &Path,
     deployments: &mut Vec<BenchDeployment>,
     results: &mut TableResults,
 ) -> anyhow::Result<()> {
     for (setup, phases) in row::schedule(&args.rows) {
         results.rows.extend(phases.iter().flatten());
         let Some(mut servers) =
-            SetupServers::start(setup, (args, env), binaries, config_dir, deployments).await?
+            SetupServers::start(setup, args, env, binaries, config_dir, deployments).await?
         else {
             continue;
         };
@@ -161,9 +168,8 @@ async fn run_idle_rounds(
         let node_count = nodes.processes.len() as f64;
         let ((), cpu_usage) =
             usage::during(&nodes.processes, tokio::time::sleep(args.duration)).await;
-        let (cpu_usage, memory) = cpu_usage
-            .zip(usage::resident_memory(&nodes.processes))
-            .context("a node has stopped")?;
+        let cpu_usage = cpu_usage.context("a node has stopped")?;
+        let memory = usage::resident_memory(&nodes.processes).context("a node has stopped")?;
 
         let share = 100.0 * cpu_usage.time.div_duration_f64(started.elapsed()) / node_count;
         eprintln!(
@@ -203,9 +209,11 @@ async fn run_load_rounds(
     for _ in 0..args.rounds {
         run_round(args, servers, &mut runs, results).await?;
 
-        // A run may leave work for the disk. So the binaries change their order in each round.
-        runs.chunk_by_mut(|a, b| a.row == b.row)
-            .for_each(|row| row.rotate_left(1));
+        // A run may leave work for the disk, which slows the next run. So the binaries change their
+        // order in each round.
+        for runs_of_row in runs.chunk_by_mut(|a, b| a.row == b.row) {
+            runs_of_row.rotate_left(1);
+        }
     }
     Ok(())
 }
@@ -237,19 +245,20 @@ fn plan_round(
 
     for row in rows {
         let arrival = match row.prerequisite() {
-            Some(full_rate_row) => ArrivalModel::Open(
-                results
+            // Latencies are measured at half of the rate that the slowest binary reaches.
+            Some(full_rate_row) => {
+                let full_rate = results
                     .lowest_rate(full_rate_row)
-                    .context("no rate is known")?
-                    / 2.0,
-            ),
+                    .context("no rate is known")?;
+                ArrivalModel::Open(full_rate / 2.0)
+            }
             None => ArrivalModel::Closed,
         };
         for nodes in &servers.nodes {
-            let workload = scenario(*row).map_or_else(
-                || nodes.ingress.clone(),
-                |scenario| nodes.workload(scenario),
-            );
+            let workload = match scenario(*row) {
+                Some(scenario) => nodes.workload(scenario),
+                None => nodes.ingress.clone(),
+            };
             runs.push(PlannedRun {
                 row: *row,
                 binary: nodes.binary,
@@ -302,9 +311,13 @@ async fn run_round(
         let micros = figures[&BenchFigure::Micros];
         eprintln!("{name}: {rate:.0}/s, {micros:.1} µs; H is {proxy_micros:.1} µs");
 
-        nginx_rate = nginx_rate.or((*row == BenchRow::Nginx).then_some(rate));
+        if nginx_rate.is_none() && *row == BenchRow::Nginx {
+            nginx_rate = Some(rate);
+        }
         figures.insert(BenchFigure::H, micros / proxy_micros);
-        figures.extend(nginx_rate.map(|nginx| (BenchFigure::NginxRatio, rate / nginx)));
+        if let Some(nginx_rate) = nginx_rate {
+            figures.insert(BenchFigure::NginxRatio, rate / nginx_rate);
+        }
         results.add(*row, *binary, figures);
     }
     Ok(())

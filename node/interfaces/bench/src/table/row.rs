@@ -1,4 +1,5 @@
-//! The rows of the table, the nodes that they need, and their order.
+//! The rows of `callboard bench table`, the nodes that they need, and the order in which they are
+//! measured.
 
 use BenchRow::{
     Call, CallP99, Hot, HotTurnEnd, Idle, IdleAfter, Ingress, Nginx, Proxy, Turn, TurnP99,

@@ -1,4 +1,5 @@
-//! Starts the servers of one setup: the nodes of each binary, the plain proxy and nginx.
+//! Starts the servers for one setup of `callboard bench table` (see `NodeSetup`): the nodes of each
+//! compared binary, and the plain proxy and nginx as references.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -57,7 +58,8 @@ impl SetupServers {
     /// A server does not start.
     pub async fn start(
         setup: NodeSetup,
-        (args, env): (&TableBenchArgs, &ProcessEnv),
+        args: &TableBenchArgs,
+        env: &ProcessEnv,
         binaries: &[PathBuf],
         config_dir: &Path,
         deployments: &mut Vec<BenchDeployment>,
@@ -66,8 +68,7 @@ impl SetupServers {
         for (binary, path) in binaries.iter().enumerate() {
             let config_dir = config_dir.join(binary.to_string());
             let started =
-                BinaryNodes::start(setup, (args, env), (binary, path), &config_dir, deployments)
-                    .await;
+                BinaryNodes::start(setup, args, env, binary, path, &config_dir, deployments).await;
             nodes.extend(started.with_context(|| path.display().to_string())?);
         }
         let (Some(first), Some(deployment)) = (nodes.first(), deployments.first_mut()) else {
@@ -80,17 +81,16 @@ impl SetupServers {
             .await
             .context("the plain proxy")?;
 
-        let nginx = match setup == NodeSetup::WithIngress {
-            true => NginxProxy::start(&args.nginx, config_dir, backend, deployment).await?,
-            false => None,
-        };
-        let nginx = match nginx {
-            Some(nginx) => Some(
-                ServerWorkload::for_path(nginx.address, ingress::BACKEND_PATH, nginx.processes)
-                    .await?,
-            ),
-            None => None,
-        };
+        let mut nginx = None;
+        if setup == NodeSetup::WithIngress
+            && let Some(server) =
+                NginxProxy::start(&args.nginx, config_dir, backend, deployment).await?
+        {
+            let workload =
+                ServerWorkload::for_path(server.address, ingress::BACKEND_PATH, server.processes)
+                    .await?;
+            nginx = Some(workload);
+        }
 
         Ok(Some(Self {
             nodes,
@@ -104,12 +104,15 @@ impl BinaryNodes {
     /// Starts the nodes of one binary. Returns `None` if it does not support the setup's flags.
     async fn start(
         setup: NodeSetup,
-        (args, env): (&TableBenchArgs, &ProcessEnv),
-        (binary, path): (usize, &Path),
+        args: &TableBenchArgs,
+        env: &ProcessEnv,
+        binary: usize,
+        path: &Path,
         config_dir: &Path,
         deployments: &mut Vec<BenchDeployment>,
     ) -> anyhow::Result<Option<Self>> {
         let mut node_args = BenchArgs {
+            // `--self`: start nodes with the echo app.
             own: true,
             binary: Some(path.to_owned()),
             actors: args.actors,
@@ -148,12 +151,13 @@ impl BinaryNodes {
             targets, processes, ..
         } = deployments.last().context("no node has started")?;
 
-        let ingress = match ingress.zip(targets[0].app) {
-            Some((address, backend)) => {
-                let path = ingress::write_pass_through(config_dir, backend)?;
-                Some(ServerWorkload::for_path(address, &path, processes.clone()).await?)
-            }
-            None => None,
+        let ingress = if let Some(address) = ingress
+            && let Some(backend) = targets[0].app
+        {
+            let path = ingress::write_pass_through(config_dir, backend)?;
+            Some(ServerWorkload::for_path(address, &path, processes.clone()).await?)
+        } else {
+            None
         };
 
         Ok(Some(Self {

@@ -1,4 +1,5 @@
-//! Imports from Redis, and from JSON lines.
+//! Imports from Redis and from JSON lines, which is how a user moves from Dapr's state store. A
+//! finished import leaves a *mark* in the cluster, so that its rows are not imported twice.
 //!
 //! ```text
 //!   redis_scan   reads Dapr's keys in Redis
@@ -163,8 +164,8 @@ pub async fn run(
         totals = Some(loaded.context("the import has stopped; run the same command again")?);
     }
 
-    // The mark also ends the warning about `state.redis`, so a store without rows of its own gets
-    // one, too.
+    // The mark also stops the nodes' warning that a `state.redis` Component has not been imported.
+    // So it is recorded even if there were no rows to load.
     let recorded = history::record(context.client()?, &input.names, &scope).await;
     recorded.context("all rows are imported, but the mark of the import is not")?;
     if matches!(source, ForeignSource::Redis(_)) {
@@ -223,7 +224,8 @@ fn print_result(
 /// All lines of a source.
 struct ImportInput {
     /// The names by which a later import recognizes the source: the address and the run id of a
-    /// Redis or the digest of a file, and a digest of the rows in any order. They have no secret.
+    /// Redis or the digest of a file, and a digest of the rows in any order. They contain no
+    /// secret, since they are stored in the cluster.
     names: Vec<String>,
     lines: File,
     count: u64,
@@ -245,6 +247,7 @@ impl ImportInput {
                 .context("write a temporary file; TMPDIR names its folder")
         };
 
+        let unknown_total = 0;
         let mut names = Vec::new();
         let name = match source {
             ForeignSource::Redis(redis) => {
@@ -254,9 +257,11 @@ impl ImportInput {
             }
             ForeignSource::File(path) => {
                 let file = File::open(path).with_context(|| format!("open {}", path.display()))?;
-                read_lines(BufReader::new(file), |line| add(line, 0))?
+                read_lines(BufReader::new(file), |line| add(line, unknown_total))?
             }
-            ForeignSource::StandardInput => read_lines(io::stdin().lock(), |line| add(line, 0))?,
+            ForeignSource::StandardInput => {
+                read_lines(io::stdin().lock(), |line| add(line, unknown_total))?
+            }
         };
         names.extend([name, format!("rows:{rows_digest:032x}")]);
 
@@ -281,17 +286,16 @@ impl ImportInput {
 
         for number in 1..=self.count {
             next_line(&mut lines, &mut line)?;
-            self.keys
-                .convert_line(&line, clock::wall())
-                .into_iter()
-                .for_each(|row| survey.add(number, row));
+            for row in self.keys.convert_line(&line, clock::wall()) {
+                survey.add(number, row);
+            }
             show_progress(&mut progress, "Checking", number, self.count);
         }
         Ok(survey)
     }
 
-    /// Passes the marks of the stores that are partitioned by key to `loader`, and then all
-    /// importable rows.
+    /// Passes all importable rows to `loader`. Before them, each store with `partitionBy: key` gets
+    /// the row that records this layout.
     async fn load(&mut self, mut loader: RowLoader) -> anyhow::Result<LoadTotals> {
         self.lines.rewind()?;
         let mut lines = BufReader::new(&self.lines);
@@ -339,11 +343,10 @@ pub fn importable_rows(lines: &[&[u8]]) -> Vec<BackupRecord> {
     let Ok(mut keys) = DaprKeys::new(DaprKeyOptions::default()) else {
         return Vec::new();
     };
-    if lines
-        .iter()
-        .any(|line| index_line(&mut keys, line).is_err())
-    {
-        return Vec::new();
+    for line in lines {
+        if index_line(&mut keys, line).is_err() {
+            return Vec::new();
+        }
     }
 
     lines
@@ -408,8 +411,8 @@ fn show_progress(progress: &mut ProgressLine, title: &str, done: u64, total: u64
     }
 }
 
-/// Fails if `layout` conflicts with the cluster's. This kind of import can change the layout, so
-/// its errors give their own advice.
+/// Fails if `layout` conflicts with the cluster's. Here the user can choose the layout
+/// (`partitionBy`) with flags, so the errors name them.
 async fn check_layout(context: &ClientContext<'_>, layout: SourceLayout) -> anyhow::Result<()> {
     if layout.fits(context).await? {
         return Ok(());
@@ -443,9 +446,11 @@ fn record_in_local_nodes(
 
     for node in &running {
         let is_same_cluster = node.pid == chosen.pid || node.shares_cluster_with(chosen);
-        // Root must not write to a path that a service has chosen.
+        // Nodes of systemd services are skipped: this command then runs as root, and must not write
+        // to a path that a less privileged service has chosen.
         if is_same_cluster && node.realm.service_user.is_none() && node.namespace == namespace {
-            import_mark::record_redis_import(&node.data_dir, store, true);
+            let is_imported = true;
+            import_mark::record_redis_import(&node.data_dir, store, is_imported);
         }
     }
     Ok(())

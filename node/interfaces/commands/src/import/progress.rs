@@ -46,7 +46,7 @@ impl ImportProgress {
             .next()
             .and_then(|line| line.parse().ok())
             .map(Timestamp::from_micros);
-        // A killed import may have cut off a line.
+        // A killed import may have cut off a line, so lines that cannot be parsed are ignored.
         let acknowledged = lines
             .filter_map(|line| RequestDigest::from_str_radix(line, 16).ok())
             .collect();

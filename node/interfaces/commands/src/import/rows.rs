@@ -35,7 +35,8 @@ pub fn batches(
         let last = last.map(|row| (row.actor.clone(), row.key.clone()));
         state_reader.scan_state(None, last.as_ref(), PAGE_SIZE, now)
     });
-    // The positions of two clusters cannot be mixed in one shard.
+    // Pub/sub rows are left out: each cluster numbers the events in a topic's shard by itself, so
+    // the positions of two clusters cannot be mixed.
     let state = state.filter(|row| {
         !row.as_ref()
             .is_ok_and(|row| belongs_to_topics(&row.actor.namespace))
@@ -109,7 +110,8 @@ where
         let reminder_actor = self
             .reminders
             .peek()
-            .and_then(|row| Some(&row.as_ref().ok()?.0));
+            .and_then(|row| row.as_ref().ok())
+            .map(|(actor, _, _)| actor);
         let actor = state_actor.into_iter().chain(reminder_actor).min()?.clone();
 
         let mut capacity = BatchCapacity::for_actor(&actor);
@@ -137,11 +139,7 @@ where
 
         let try_reserve_row =
             |capacity: &mut BatchCapacity, (row_actor, name, reminder): &ReminderRow| {
-                let data_len = reminder
-                    .spec
-                    .data
-                    .as_ref()
-                    .map_or(0, |data_len| data_len.len());
+                let data_len = reminder.spec.data.as_ref().map_or(0, |data| data.len());
                 *row_actor == actor
                     && capacity.try_reserve(name.len() + data_len + REMINDER_OVERHEAD_BYTES)
             };

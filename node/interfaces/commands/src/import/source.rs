@@ -25,7 +25,7 @@ use tempfile::{Builder, TempDir};
 /// The cache size for each directory. Several may be open at once.
 const MEMORY_BYTES: usize = 16 << 20;
 /// Name of the copied store. It is not `store`, because nodes search the directories beside theirs
-/// for that name.
+/// for that name, and would take the copy for a node's data.
 const COPY_DIR: &str = "copy";
 /// How long to wait until RocksDB has closed its files.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,4 +1,5 @@
-//! Sends rows to a node, and retries each request until the cluster accepts it.
+//! Sends the rows of an import or a restore to a node. Each request is retried for a while, so that
+//! a busy actor or a fail-over does not end a long load.
 
 use std::time::Duration;
 
@@ -73,7 +74,9 @@ impl ImportClient {
         outcome.left.sort_unstable();
         let (skipped, done): (Vec<_>, Vec<_>) =
             (0..actors.len()).partition(|index| outcome.left.binary_search(index).is_ok());
-        done.into_iter().for_each(&mut on_commit);
+        for index in done {
+            on_commit(index);
+        }
 
         let single_requests = skipped
             .into_iter()

@@ -1,4 +1,6 @@
-//! Groups rows into *rounds*, each sent as one request, and *batches*, each applied as one commit.
+//! Groups the rows of an import or a restore into *rounds*, each sent as one request, and
+//! *batches*, each applied as one commit. A batch has rows of one actor, or of one *bucket* of
+//! state store keys.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +40,8 @@ impl BatchCapacity {
 
     /// Reserves capacity for a row, and returns whether it fits. The first row always fits.
     pub fn try_reserve(&mut self, bytes: usize) -> bool {
-        let fits = self.ops == MAX_OPS || (self.ops > 0 && bytes <= self.bytes);
+        let is_first_row = self.ops == MAX_OPS;
+        let fits = is_first_row || (self.ops > 0 && bytes <= self.bytes);
         if fits {
             self.ops -= 1;
             self.bytes = self.bytes.saturating_sub(bytes);

@@ -14,13 +14,14 @@ pub struct LoadTotals {
     pub actors: u64,
     pub actor_rows: ImportedRows,
     pub store_rows: ImportedRows,
-    /// Rows of the registry group.
+    /// The number of rows of the service registry.
     pub registry: u64,
 }
 
 impl LoadTotals {
-    /// Counts the rows of an actor or bucket.
+    /// Counts the rows of an actor, or of a bucket of state store keys.
     pub fn count(&mut self, actor: &ActorKey, rows: ImportedRows) {
+        // A companion key holds internal rows that go with an actor, which the user does not count.
         if actor.is_companion() {
             return;
         }

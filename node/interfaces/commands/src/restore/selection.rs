@@ -1,4 +1,7 @@
-//! Selects the rows of a backup to restore, and tracks what the selection has matched.
+//! Selects the rows of a backup that `callboard restore` loads. It also tracks what the selection
+//! has matched, so that a misspelled `--type` or `--id` is reported.
+//!
+//! A *companion* is an internal key whose rows go with an actor, its *primary*.
 
 use std::collections::BTreeSet;
 
@@ -64,10 +67,11 @@ pub(super) fn cluster_choice(
     match (selection.is_whole(), overwrite) {
         // A partial restore undoes an error, using the cluster's own backup.
         (false, _) => ClusterChoice::Prefer(target_cluster),
-        // A new cluster may already back itself up to the same URL.
+        // A new cluster may already back itself up to the same URL, and that empty backup is not
+        // the one that the user means.
         (true, false) => ClusterChoice::Avoid(target_cluster),
         // The user may mean the cluster's own backup or that of its predecessor, and a wrong guess
-        // destroys data.
+        // destroys data. So neither is preferred.
         (true, true) => ClusterChoice::Any,
     }
 }
@@ -93,7 +97,8 @@ impl BackupContents {
 
         if selection.is_whole() {
             self.layouts.extend(layout_for(name));
-            // The shard without a topic has only consumer groups.
+            // The shard with an empty topic name holds only consumer groups and no events, so it
+            // does not count.
             self.has_topics = self.has_topics
                 || ShardKey::from_storage_key(actor)
                     .is_some_and(|shard| !shard.topic.name.is_empty());
@@ -184,25 +189,27 @@ impl RestoredRows {
                 false
             }
             RecordName::ActorType { .. } => self.is_whole(),
+            // Even a partial restore reads the row that tells whether another restore was
+            // unfinished at the time of the backup.
             RecordName::Registry { key } => self.is_whole() || is_mark(key),
             RecordName::State { actor, .. } | RecordName::Reminder { actor, .. } => {
                 let [namespace, actor_type, actor_id] = actor.primary();
                 let namespace = target_namespace(namespace);
-                let is_selected = !bucket::is_bucket_namespace(namespace)
+                let namespace_matches = !bucket::is_bucket_namespace(namespace)
                     && self
                         .namespace
                         .as_deref()
-                        .is_none_or(|only| only == namespace)
-                    && self
-                        .types
+                        .is_none_or(|only| only == namespace);
+                let type_matches = self
+                    .types
+                    .iter()
+                    .any(|selected| selected.as_str() == actor_type);
+                let id_matches = self.ids.is_empty()
+                    || self
+                        .ids
                         .iter()
-                        .any(|selected| selected.as_str() == actor_type)
-                    && (self.ids.is_empty()
-                        || self
-                            .ids
-                            .iter()
-                            .any(|selected| selected.as_str() == actor_id));
-                self.is_whole() || is_selected
+                        .any(|selected| selected.as_str() == actor_id);
+                self.is_whole() || (namespace_matches && type_matches && id_matches)
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Formats topics, consumer groups and events for the terminal.
+//! Formats topics, consumer groups and events for the terminal. A *parked* event is one that a
+//! consumer group has given up on.
 
 use std::io::Write;
 
@@ -69,9 +70,8 @@ pub(super) fn topic_rows(line: &TopicLine) -> Vec<Vec<String>> {
         ..
     } = line;
     let mut topic_cells = vec![namespace.clone(), line.pubsub_names(), topic.clone()];
-    topic_cells.extend(
-        [events.saturating_sub(*retained), *retained, *dropped].map(|count| count.to_string()),
-    );
+    let waiting = events.saturating_sub(*retained);
+    topic_cells.extend([waiting, *retained, *dropped].map(|count| count.to_string()));
 
     let with_group = |line: &ConsumerGroupLine| {
         let mut row = topic_cells.clone();
@@ -214,7 +214,8 @@ pub(super) fn print_event(
             letter.topic, letter.group
         );
         let note = format!("{origin}; attempt {attempts} has failed: {reason}");
-        // Scripts read the event from stdout. The line may be lost if stderr is closed.
+        // The remark goes to stderr, because scripts read the event from stdout. It may be lost if
+        // stderr is closed.
         let _ = writeln!(std::io::stderr(), "{}", table::printable(&note));
     }
 

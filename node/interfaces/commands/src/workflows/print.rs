@@ -52,12 +52,12 @@ const WIDE_EVENTS: &FieldColumns = &[
     ("ATTRS", "attrs"),
 ];
 const SHORT_EVENTS: &FieldColumns = &[
-    WIDE_EVENTS[1],
-    WIDE_EVENTS[2],
-    WIDE_EVENTS[3],
-    WIDE_EVENTS[5],
-    WIDE_EVENTS[6],
-    WIDE_EVENTS[7],
+    ("TYPE", "type"),
+    ("NAME", "name"),
+    ("EVENTID", "eventId"),
+    ("ELAPSED", "elapsed"),
+    ("STATUS", "status"),
+    ("DETAILS", "details"),
 ];
 
 /// Prints a list of instances.
@@ -145,6 +145,7 @@ pub fn history(
         })
     };
 
+    // The first event is its own predecessor, so its elapsed time is zero.
     let previous = events.first().into_iter().chain(events);
     let stored = events.iter().take_while(|event| event.turn.is_some());
     let columns = if form == WorkflowForm::Wide {
@@ -234,23 +235,24 @@ pub fn purged(out: &mut impl Write, id: &str) -> io::Result<()> {
     writeln!(out, "Purged workflow instance \"{}\"", printable(id))
 }
 
-/// Prints `rows` in the given form. The `Ids` form prints only the field named by `id`.
+/// Prints `rows` in the given form. The `Ids` form prints only the field `id_field`.
 fn print_rows(
     out: &mut impl Write,
     rows: &[Value],
     form: WorkflowForm,
     columns: &FieldColumns,
-    id: &str,
+    id_field: &str,
 ) -> anyhow::Result<()> {
     match form {
         WorkflowForm::Json => writeln!(out, "{}", serde_json::to_string_pretty(rows)?)?,
         WorkflowForm::Yaml => write!(out, "{}", serde_yaml_ng::to_string(rows)?)?,
         WorkflowForm::Ids => {
-            let mut ids = rows
-                .iter()
-                .map(|row| table::cell(row.get(id)))
-                .filter(|id| !id.is_empty());
-            ids.try_for_each(|id| writeln!(out, "{}", printable(&id)))?;
+            for row in rows {
+                let id = table::cell(row.get(id_field));
+                if !id.is_empty() {
+                    writeln!(out, "{}", printable(&id))?;
+                }
+            }
         }
         WorkflowForm::Short | WorkflowForm::Wide if rows.is_empty() => writeln!(out, "None.")?,
         WorkflowForm::Short | WorkflowForm::Wide => {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use callboard_util::human::ellipsize;
 
-use super::SvgDrawing;
+use super::{NO_LINK, NO_TOOLTIP, SvgDrawing};
 use crate::view::{Markup, Tone, markup};
 
 /// The width that the columns spread over, if they fit.
@@ -88,7 +88,7 @@ pub fn call_map(arrows: &[MapArrow]) -> Markup {
             "name",
             (x + PADDING, y + HEADER_HEIGHT / 2.0),
             ellipsize(app, MAX_NAME_CHARS),
-            "",
+            NO_LINK,
         );
     }
 
@@ -111,14 +111,14 @@ pub fn call_map(arrows: &[MapArrow]) -> Markup {
         drawing.shape(
             "rule",
             format!("M{x:.1} {:.1}h{card_width}", y - ROW_HEIGHT / 2.0),
-            "",
+            NO_TOOLTIP,
         );
         drawing.shape(
             format!("arrow weight-{weight} {}", arrow.tone),
             line,
             &arrow.tooltip,
         );
-        drawing.shape(format!("tip {}", arrow.tone), tip, "");
+        drawing.shape(format!("tip {}", arrow.tone), tip, NO_TOOLTIP);
 
         drawing.text(
             "target",
@@ -131,7 +131,7 @@ pub fn call_map(arrows: &[MapArrow]) -> Markup {
         } else {
             "rate"
         };
-        drawing.text(class, (x + PADDING, y + 9.0), arrow.label.clone(), "");
+        drawing.text(class, (x + PADDING, y + 9.0), arrow.label.clone(), NO_LINK);
     }
 
     markup(&drawing)
@@ -266,8 +266,9 @@ impl<'a> MapLayout<'a> {
                 bend = x0.midpoint(x)
             )
         };
-        let mut last = (self.left(from) + exit_offset, start);
-        let mut line = format!("M{} {start:.1}", last.0);
+        let start_x = self.left(from) + exit_offset;
+        let mut last = (start_x, start);
+        let mut line = format!("M{start_x} {start:.1}");
         for slot in arrow_route(arrow_index, arrow, &self.columns) {
             if let MapSlot::Passage(_, column) = slot {
                 let (x, y) = (self.left(column), self.tops[&slot]);

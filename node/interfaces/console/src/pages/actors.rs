@@ -26,6 +26,8 @@ use crate::visit::{PageVisit, url};
 const MAX_RANKED_ROWS: usize = 50;
 /// The number of rows on one page of stored or active actors.
 const ACTOR_ROWS: PageLimit = PageLimit(20);
+/// The maximum number of types for which the search text is offered as an exact id.
+const MAX_DIRECT_LINKS: usize = 6;
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let query = &visit.query;
@@ -33,30 +35,30 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     let actor_type = query.get("type");
     let prefix = query.get("q");
 
-    let stored = ListActors {
+    let stored_request = ListActors {
         namespace: non_empty(namespace),
         actor_type: non_empty(actor_type),
         prefix: non_empty(prefix),
         limit: ACTOR_ROWS,
         after: query.non_empty("after"),
     };
-    let active = ListActivations {
+    let active_request = ListActivations {
         namespace: non_empty(namespace),
         actor_type: non_empty(actor_type),
         prefix: non_empty(prefix),
         limit: ACTOR_ROWS,
         after: query.non_empty("active-after"),
     };
-    let stats = GetStats {
+    let stats_request = GetStats {
         namespace: non_empty(namespace),
         actor_type: non_empty(actor_type),
         ..GetStats::default()
     };
 
     let (stored, active, stats, nodes) = join4(
-        visit.request(stored),
-        visit.request(active),
-        visit.request(stats),
+        visit.request(stored_request),
+        visit.request(active_request),
+        visit.request(stats_request),
         visit.request(ListNodes::default()),
     )
     .await;
@@ -218,7 +220,11 @@ fn direct_links(visit: &PageVisit, hosted_types: &BTreeSet<&str>) -> Markup {
     let id = visit.query.get("q");
 
     let types: Vec<&str> = if actor_type.is_empty() {
-        hosted_types.iter().copied().take(6).collect()
+        hosted_types
+            .iter()
+            .copied()
+            .take(MAX_DIRECT_LINKS)
+            .collect()
     } else {
         vec![actor_type]
     };

@@ -167,6 +167,7 @@ fn delivery_table(stats: &ClusterStats, namespace: &str, id: &str) -> Markup {
 
 /// Fetches and renders one page of values from the selected store, which defaults to the first.
 async fn values_panel(visit: &PageVisit, app: &AppDetails) -> Markup {
+    // Only state stores have a key prefix.
     let mut stores: Vec<&AppComponentLine> = app
         .components
         .iter()

@@ -1,4 +1,5 @@
-//! The apps page: where each app runs, and the calls between apps.
+//! The apps page: where each app runs, and the calls between apps. An *edge* is the traffic from
+//! one app to another, or to one of its actor types or topics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,7 +67,8 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .with(panel("edges", "Connections").body(edges))
 }
 
-/// Renders the apps that the nodes report, followed by the roster's apps that have no port.
+/// Renders the apps that the nodes report, followed by those without an app port, which only
+/// `roster` lists.
 fn app_table(response: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterStats>) -> Markup {
     let mut apps: BTreeMap<&str, Vec<&ListedNode>> = BTreeMap::new();
     for node in &response.nodes {
@@ -173,8 +175,8 @@ fn edge_arrow(edge: &CallEdge) -> MapArrow {
         edge.to.clone()
     };
 
-    let rate = human::rounded(figures.calls_per_second)
-        + if edge.topic.is_some() { " events" } else { "" };
+    let unit = if edge.topic.is_some() { " events" } else { "" };
+    let rate = human::rounded(figures.calls_per_second) + unit;
     let failed = traffic::failed_share(figures);
     let label = if figures.errors == 0 {
         format!("{rate}/s")
@@ -210,15 +212,15 @@ fn edge_table(edges: &[CallEdge]) -> Markup {
     for edge in edges {
         let actor_type = edge.actor_type.as_deref();
         let topic = edge.topic.as_deref();
-        let topic_cell = || {
-            topic.map_or_else(dash, |name| {
-                inline("dim", "topic").and(inline("mono", name))
-            })
+        let target_cell = match (actor_type, topic) {
+            (Some(name), _) => traffic::type_link(&edge.namespace, name),
+            (None, Some(name)) => inline("dim", "topic").and(inline("mono", name)),
+            (None, None) => dash(),
         };
         let leading_cells = vec![
             link("nowrap", &edge.from, app_url("", &edge.from)),
             plain(&edge.to).note(namespace_label(&edge.namespace)),
-            actor_type.map_or_else(topic_cell, |name| traffic::type_link(&edge.namespace, name)),
+            target_cell,
         ];
         let key = row_key(&[
             &edge.namespace,

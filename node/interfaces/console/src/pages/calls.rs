@@ -1,5 +1,6 @@
 //! The page of running calls: turns and deliveries in progress, the calls queued behind them, and
-//! deadlocks.
+//! deadlocks. A *delivery* is an event or a job that an app handles, and a *cycle* is a ring of
+//! calls that wait for each other.
 
 use callboard_admin::calls::{
     CallCycle, CallSummary, CycleCertainty, DeliveryLine, RunningCalls, RunningTurn,

@@ -1,4 +1,7 @@
-//! The cluster page (ring, nodes, moves and partitions), and the page that previews a drain.
+//! The console's cluster page, and the page that previews the drain of a node.
+//!
+//! The cluster page shows the partitions as a ring, the nodes, the replicas that are moving, and
+//! each Raft group. Texts for users call a replica a *copy*.
 
 use std::collections::BTreeMap;
 
@@ -122,6 +125,8 @@ enum ReplicaCondition {
 
 impl ReplicaCondition {
     fn for_replica(group: &ListedGroup, replica: &ListedCopy) -> Self {
+        // `wanted` is the role (voter or learner) that the placement table gives the replica, and
+        // `seat` the role that it has now.
         match (&replica.wanted, replica.applied) {
             (None, _) => Self::Leaving,
             _ if group.leader.is_some() && replica.wanted != replica.seat => Self::Arriving,
@@ -190,6 +195,7 @@ fn ring_sector(group: &ListedGroup, colours: &NodeColours) -> RingSector {
 
 fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) -> Markup {
     let mut sorted: Vec<&ListedNode> = nodes.iter().collect();
+    // Storage nodes first.
     sorted.sort_by_key(|node| node.role != ListedNodeRole::Storage);
 
     let mut table = DataTable::new(&[
@@ -212,13 +218,15 @@ fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) ->
             Markup::default()
         };
         let may_drain = visit.may_change() && is_storage && node.state == ListedNodeState::Up;
-        let drain = may_drain.then(|| {
+        let drain = if may_drain {
             link(
                 "button",
                 "Drain",
                 url("/cluster/drain", &[("node", node.id.as_str())]),
             )
-        });
+        } else {
+            Markup::default()
+        };
 
         let cells = [
             colours
@@ -233,7 +241,7 @@ fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) ->
             node.version
                 .as_ref()
                 .map_or_else(dash, |version| inline("dim", version)),
-            drain.unwrap_or_default(),
+            drain,
         ];
         let tone = if node.state == ListedNodeState::Down {
             Tone::Bad
@@ -244,16 +252,18 @@ fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) ->
     }
 
     let more = nodes.len().saturating_sub(MAX_NODE_ROWS);
-    let more = (more > 0).then(|| {
+    let more_note = if more > 0 {
         inline(
             "dim",
             format!("The command \"callboard nodes\" lists {more} more."),
         )
         .within("pager")
-    });
+    } else {
+        Markup::default()
+    };
     table
         .render_or_placeholder("No node is registered yet", "")
-        .and(more.unwrap_or_default())
+        .and(more_note)
 }
 
 fn disk_cell(disk: ListedNodeDisk) -> Markup {
@@ -370,7 +380,12 @@ fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
         let mut replicas: Vec<_> = group.replicas.iter().zip(&conditions).collect();
         replicas.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
         let replicas = replicas.into_iter().map(|(replica, condition)| {
-            let name = format!("{}: {}", replica.name, condition.class_and_label().1);
+            let (_, label) = condition.class_and_label();
+            let name = if label.is_empty() {
+                replica.name.clone()
+            } else {
+                format!("{}: {label}", replica.name)
+            };
             let warning = if *condition == ReplicaCondition::Current {
                 ""
             } else {
@@ -378,7 +393,7 @@ fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
             };
             inline(
                 &format!("chip swatch {} {warning}", colours.class(&replica.id)),
-                name.strip_suffix(": ").unwrap_or(&name),
+                name,
             )
         });
 
@@ -430,7 +445,7 @@ pub async fn drain_page(visit: &PageVisit) -> ConsolePage {
         }
     };
     let found = nodes.iter().find(|node| node.id == id);
-    let Some((node, id)) = found.zip(NodeParameter::try_from(id.to_owned()).ok()) else {
+    let (Some(node), Ok(id)) = (found, NodeParameter::try_from(id.to_owned())) else {
         return ConsolePage::new("drain", "/cluster", "Drain")
             .lead("The cluster has no node with this id.");
     };

@@ -1,4 +1,5 @@
-//! The pages for the configuration items of Dapr's API and of kie, and the history of one item.
+//! The console's pages that list and edit configuration items, and show the history of one. The
+//! items belong to Dapr's configuration API, or to kie, the configuration service of ServiceComb.
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::data::{SettingHistory, SettingLine, SettingPage};
@@ -18,7 +19,8 @@ use crate::view::{
 };
 use crate::visit::{ApiResult, PageVisit, relative_time, url};
 
-/// The query parameters that identify an item. Those of the other API are empty.
+/// The query parameters that identify an item. Dapr's items use `namespace` and `store`; kie's use
+/// `domain`, `project` and `labels`. The unused ones are empty.
 const ID_PARAMETERS: [&str; 6] = ["namespace", "store", "domain", "project", "labels", "key"];
 
 /// Returns an item's values for `ID_PARAMETERS`, in the same order.
@@ -298,6 +300,8 @@ fn history_table(history: &SettingHistory) -> Markup {
             .value
             .as_deref()
             .map_or_else(|| badge(Tone::Plain, "deleted"), code);
+        // Row keys count from the oldest version, so that they stay the same when a new one is
+        // added.
         table.row(
             history.versions.len() - index,
             Tone::Plain,

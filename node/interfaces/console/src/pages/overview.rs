@@ -1,4 +1,4 @@
-//! The start page: the health of the cluster in one sentence, and advice on any problems.
+//! The console's start page: the health of the cluster in one sentence, and advice on any problems.
 
 use callboard_admin::calls::RunningCalls;
 use callboard_admin::client::AdminClient;

@@ -1,4 +1,4 @@
-//! Small helpers shared by the pages.
+//! Small helpers shared by the console's pages: links, labels, and notices for failed requests.
 
 use callboard_admin::parameters::PageLimit;
 use callboard_util::human;

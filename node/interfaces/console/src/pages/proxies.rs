@@ -1,4 +1,5 @@
-//! The pages for the API proxies that this node serves, and the trace of one request.
+//! The console's pages for the API proxies that this node's HTTP ingress serves, and for the trace
+//! of one request through a proxy.
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ProxiesAnswer, ProxyTraceAnswer, ProxyTraceVariable};
@@ -85,6 +86,7 @@ pub fn page(visit: &PageVisit) -> ConsolePage {
 
 /// Renders the result of the `trace` action.
 pub fn render_trace(trace: &ProxyTraceAnswer) -> Markup {
+    // The length of the time axis: the whole request, or the end of its last step if that is later.
     let total = trace
         .steps
         .iter()

@@ -1,4 +1,5 @@
-//! The page of reminders and jobs: what fires next, and what was dropped and why.
+//! The console's page of reminders and jobs: what fires next, and which firings were dropped (given
+//! up after failures) and why.
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::data::{DroppedPage, ScheduleLine, StoredActor};

@@ -1,5 +1,5 @@
-//! The pages for the services of the registry, their instances, and the methods that the catalogue
-//! derives from their contracts.
+//! The console's pages for the service registry: the services, their instances, and the methods
+//! that are derived from their contracts (Swagger, OpenAPI or Dubbo).
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{

@@ -1,4 +1,9 @@
-//! The pub/sub pages: topics with the lag of their groups, the events of one topic, and one event.
+//! The console's pub/sub pages: the events of one topic, and one event. `list` has the page of all
+//! topics with the lag of their groups, and `viewed` identifies the topic that a page shows.
+//!
+//! An event that a consumer group has given up on is either *parked* for an operator, or moved to
+//! another topic as a *dead letter*. Throughout, an empty `group` selects the topic's own events,
+//! and a name selects that group's parked ones.
 
 mod list;
 mod viewed;
@@ -223,7 +228,7 @@ fn parked_actions(
     group: &str,
     event: Option<&str>,
 ) -> Markup {
-    let (redeliver_label, delete, selection) = match event {
+    let (redeliver_label, delete_label, selection) = match event {
         None => (
             "Deliver all again",
             "Delete all",
@@ -247,7 +252,7 @@ fn parked_actions(
         }
     );
 
-    let delete = visit.form(&discard, delete).danger();
+    let delete = visit.form(&discard, delete_label).danger();
     let delete = delete.confirm(format!("Delete {selection}? This cannot be undone."));
     visit
         .form(&redeliver, redeliver_label)
@@ -306,7 +311,8 @@ fn event_table(
         "*Why",
         ">",
     ];
-    // A table leaves out the cells that have no column.
+    // Only failed events need the last three columns. The rows below always have all cells, because
+    // a table leaves out those that have no column.
     let mut table = DataTable::new(if group.is_empty() && !has_dead_letters(page) {
         &columns[..4]
     } else {
@@ -375,23 +381,21 @@ fn event_details(event: &EventContent) -> Markup {
         ("Published", relative_time(&line.published_at)),
         ("Size", plain(human::size(line.size))),
     ];
-    entries.extend(line.key.as_deref().map(|key| ("Key", inline("mono", key))));
-    entries.extend(line.due_at.as_deref().map(|at| ("Due", relative_time(at))));
-    entries.extend(
-        line.expires_at
-            .as_deref()
-            .map(|at| ("Expires", relative_time(at))),
-    );
-    entries.extend(
-        line.parked_at
-            .as_deref()
-            .map(|at| ("Parked", relative_time(at).note(&line.reason))),
-    );
-    entries.extend(
-        line.dead_letter
-            .as_ref()
-            .map(|_| ("Dead letter", failure_cell(line))),
-    );
+    if let Some(key) = &line.key {
+        entries.push(("Key", inline("mono", key)));
+    }
+    if let Some(due_at) = &line.due_at {
+        entries.push(("Due", relative_time(due_at)));
+    }
+    if let Some(expires_at) = &line.expires_at {
+        entries.push(("Expires", relative_time(expires_at)));
+    }
+    if let Some(parked_at) = &line.parked_at {
+        entries.push(("Parked", relative_time(parked_at).note(&line.reason)));
+    }
+    if line.dead_letter.is_some() {
+        entries.push(("Dead letter", failure_cell(line)));
+    }
 
     let metadata: Markup = event
         .metadata

@@ -1,4 +1,8 @@
-//! The trace pages: the list of slow and failed calls, and the steps of one call across all nodes.
+//! The console's trace pages: the list of slow and failed calls, and the steps of one call across
+//! all nodes.
+//!
+//! A *step* is one timed part of a call on one node. It is a *guess* if it had no trace context,
+//! and was assigned to a turn only because it came in while that turn ran.
 
 use std::collections::BTreeSet;
 
@@ -140,7 +144,7 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
         .fold(0.0, f64::max);
     let involved_nodes: BTreeSet<&str> = steps.iter().map(|step| step.node.as_str()).collect();
 
-    // Storage nodes come first, so they have the colours that they have on the ring.
+    // Storage nodes come first, so they have the colours that they have on the cluster page.
     let storage = nodes
         .nodes
         .iter()
@@ -152,6 +156,7 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
     let table = step_table(&steps, &colour_order, total_ms);
 
     let has_failed = steps.iter().any(|step| step.error.is_some());
+    // The first 19 characters of an RFC 3339 time are `YYYY-MM-DDThh:mm:ss`.
     let time = trace.at.get(..19).map_or_else(
         || trace.at.clone(),
         |time| format!("{} UTC", time.replace('T', " ")),
@@ -170,25 +175,21 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
         ("Nodes", plain(involved_nodes.len())),
     ]);
 
-    let show_all = url("/trace", &[("id", id), ("steps", "all")]);
-    let show_all = (steps.len() < trace.steps.len()).then(|| {
-        link(
-            "",
-            format!("Show all {} steps", trace.steps.len()),
-            show_all,
-        )
-    });
+    let show_all = if steps.len() < trace.steps.len() {
+        let href = url("/trace", &[("id", id), ("steps", "all")]);
+        link("", format!("Show all {} steps", trace.steps.len()), href)
+    } else {
+        Markup::default()
+    };
     let hint = if trace.truncated {
         "the trace had more steps than the nodes keep"
     } else {
         ""
     };
-    let steps = panel("waterfall", "Steps")
-        .hint(hint)
-        .tools(show_all.unwrap_or_default());
+    let steps_panel = panel("waterfall", "Steps").hint(hint).tools(show_all);
     panel("summary", "")
         .body(summary)
-        .and(steps.body(table.render_or_placeholder("No steps", "")))
+        .and(steps_panel.body(table.render_or_placeholder("No steps", "")))
 }
 
 /// Builds one row per step. A node's position in `colour_order` selects its colour.
@@ -204,13 +205,12 @@ fn step_table(steps: &[&WaterfallStep], colour_order: &[&str], total_ms: f64) ->
         } else {
             ""
         });
-        name = name.and(
-            step.error
-                .as_ref()
-                .map(|error| inline("note bad", strip_error_preamble(error)))
-                .unwrap_or_default(),
-        );
-        let name = (0..step.depth.min(MAX_DEPTH)).fold(name, |name, _| name.within("indent"));
+        if let Some(error) = &step.error {
+            name = name.and(inline("note bad", strip_error_preamble(error)));
+        }
+        for _ in 0..step.depth.min(MAX_DEPTH) {
+            name = name.within("indent");
+        }
 
         let class = match &step.error {
             Some(_) => "bad".to_owned(),
@@ -232,7 +232,7 @@ fn step_table(steps: &[&WaterfallStep], colour_order: &[&str], total_ms: f64) ->
 /// Returns the steps without short mailbox waits and guesses that are probably wrong.
 ///
 /// A guess is probably wrong if the turn above it passed its trace context to another call. Such an
-/// app passes the context to all its calls, so the guessed call came from another client.
+/// app passes the context to all its calls, so the guessed call came from a different client.
 fn main_steps(steps: &[WaterfallStep]) -> Vec<&WaterfallStep> {
     let has_certain_sibling = |index: usize| {
         let depth = steps[index].depth;

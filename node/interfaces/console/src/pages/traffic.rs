@@ -62,6 +62,7 @@ pub fn tiles(stats: &ClusterStats) -> Markup {
                 metric: fn(&CallFigures) -> f64,
                 format_value: fn(f64) -> String| {
         let point = |point: &StatsPoint| {
+            // The `hh:mm:ss` of an RFC 3339 time.
             let time = point.at.get(11..19).unwrap_or_default();
             (
                 metric(&point.figures),
@@ -148,6 +149,8 @@ fn charted_points(stats: &ClusterStats) -> &[StatsPoint] {
     &history[idle_points.min(history.len().saturating_sub(MIN_POINTS))..]
 }
 
+/// Renders a link to an actor type. `OTHER_NAMES` sums up the types without a row of their own, so
+/// it has no page.
 pub fn type_link(namespace: &str, actor_type: &str) -> Markup {
     if actor_type == OTHER_NAMES {
         return inline("dim", actor_type);

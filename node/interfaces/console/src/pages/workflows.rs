@@ -51,9 +51,13 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
     let tab = |status: Option<WorkflowPhase>| {
         let mut parameters = query.pairs();
         parameters.retain(|(name, _)| !["status", "after"].contains(name));
-        parameters.extend(status.map(|status| ("status", status.name())));
+        let mut label = "All";
+        if let Some(status) = status {
+            parameters.push(("status", status.name()));
+            (label, _) = label_and_tone(status);
+        }
         (
-            status.map_or("All", |status| label_and_tone(status).0),
+            label,
             url("/workflows", &parameters),
             status == search.status,
         )
@@ -156,7 +160,10 @@ fn purge_form(visit: &PageVisit, search: ListWorkflows, results: &WorkflowPage) 
         before,
         ..
     } = search;
-    let app = app.filter(|_| status.is_none_or(WorkflowPhase::has_ended))?;
+    let app = app?;
+    if status.is_some_and(|status| !status.has_ended()) {
+        return None;
+    }
     let namespace = Some(results.instances.first()?.namespace.clone());
 
     let question = format!(
@@ -217,7 +224,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .waiting
         .as_ref()
         .map(|sentence| notice(tone, sentence, Markup::default()));
-    let text = |id, title, text: &Option<String>| {
+    let text_panel = |id, title, text: &Option<String>| {
         panel(id, title).body(
             text.iter()
                 .map(|text| code(&words::pretty_json(text)).within("padded"))
@@ -236,9 +243,9 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             .body(waiting.unwrap_or_default()),
     )
     .with(panel("summary", "").body(summary(&details)))
-    .with(text("error", "Error", &details.error))
-    .with(text("input", "Input", &details.input))
-    .with(text("output", "Output", &details.output))
+    .with(text_panel("error", "Error", &details.error))
+    .with(text_panel("input", "Input", &details.input))
+    .with(text_panel("output", "Output", &details.output))
     .with(panel("timeline", "Timeline").body(timeline(visit, &details)))
     .with(raise_or_rerun(visit, &details))
 }

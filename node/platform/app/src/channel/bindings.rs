@@ -118,6 +118,7 @@ impl AppChannel {
         if status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED {
             return Err(Error::Lost(format!("OPTIONS {route}: {status}")));
         }
+        // As in Dapr, 405 counts too: the route exists, but has no handler for `OPTIONS`.
         Ok(status.is_success() || status == StatusCode::METHOD_NOT_ALLOWED)
     }
 
@@ -127,9 +128,13 @@ impl AppChannel {
     ///
     /// The same as for [`AppChannel::call_gated`]. A failure that the app reports is a response.
     pub async fn send_binding_event(&self, event: InputEvent<'_>) -> Result<InputResponse, Error> {
-        let delivery =
-            self.stats()
-                .delivery(DeliveryKind::Binding, event.binding, "", &event.headers);
+        let no_caller = "";
+        let delivery = self.stats().delivery(
+            DeliveryKind::Binding,
+            event.binding,
+            no_caller,
+            &event.headers,
+        );
         let response = self.call_binding_handler(event).await;
 
         match &response {

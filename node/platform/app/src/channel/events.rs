@@ -192,7 +192,8 @@ impl ActorEventStreams {
             stream_request.actor_type.clone(),
             stream_request.actor_id.clone(),
         );
-        let not_hosted = || Error::NotSent(format!("no stream of the app hosts {}", actor.0));
+        let (actor_type, _) = &actor;
+        let not_hosted = || Error::NotSent(format!("no stream of the app hosts {actor_type}"));
         let (stream, presence, requests, id) = self.route_request(&actor).ok_or_else(not_hosted)?;
 
         let message = stream_request.into_message(id.clone());

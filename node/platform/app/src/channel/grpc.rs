@@ -47,11 +47,10 @@ impl AppChannel {
     pub async fn proxy(&self, request: Request<Body>, span: Span) -> Result<Response<Body>, Error> {
         let mut rpc = SentRpc::new(&self.inner, request.uri().path().to_owned(), span);
         let response = self.send_proxied(request).await;
-        rpc.status = response
-            .as_ref()
-            .map_or(Some(Code::Unavailable), |response| {
-                code_from_headers(response.headers())
-            });
+        rpc.status = match &response {
+            Ok(response) => code_from_headers(response.headers()),
+            Err(_) => Some(Code::Unavailable),
+        };
         Ok(response?.map(|body| body.observed(move |frame| rpc.observe_frame(frame))))
     }
 
@@ -61,11 +60,12 @@ impl AppChannel {
     }
 
     /// Calls the gRPC method at `path`, and returns the encoded response message or the error
-    /// status. The call uses `share_name`'s share of the app's concurrency.
+    /// status. The call uses the share `share_name` of the app's concurrency.
     ///
     /// # Errors
     ///
-    /// The errors of [`AppChannel::call_gated`], and [`Error::NotInitialized`] if the app has no port.
+    /// The errors of [`AppChannel::call_gated`], and [`Error::NotInitialized`] if the app has no
+    /// port.
     pub async fn callback(
         &self,
         share_name: &str,
@@ -75,9 +75,8 @@ impl AppChannel {
     ) -> Result<Result<Bytes, GrpcStatus>, Error> {
         let transport = self.inner.transport_if_healthy()?;
         let _slot = self.inner.acquire_slot(share_name).await?;
-        Ok(call(&self.inner, transport, path, message, metadata)
-            .await?
-            .1)
+        let (_metadata, result) = call(&self.inner, transport, path, message, metadata).await?;
+        Ok(result)
     }
 
     async fn send_proxied(&self, request: Request<Body>) -> Result<Response<Body>, Error> {
@@ -109,7 +108,7 @@ pub(super) async fn invoke(
     request: Request<Body>,
 ) -> Result<Response<Body>, Error> {
     let (mut head, body) = request.into_parts();
-    // The invoker has already read the body and checked its size.
+    // No limit is needed: service invocation has already read the body and checked its size.
     let value = body
         .collect(u64::MAX)
         .await

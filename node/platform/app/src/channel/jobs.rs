@@ -43,8 +43,8 @@ impl AppChannel {
     ///
     /// # Errors
     ///
-    /// The errors of [`AppChannel::call_gated`], and [`Error::NotInitialized`] if the app has no port.
-    /// A failure that the app reports is a response.
+    /// The errors of [`AppChannel::call_gated`], and [`Error::NotInitialized`] if the app has no
+    /// port. A failure that the app reports is a response.
     pub async fn run_job(
         &self,
         name: &str,
@@ -56,12 +56,18 @@ impl AppChannel {
         }
 
         let started_at = clock::monotonic();
-        let delivery = self.stats().delivery(DeliveryKind::Job, name, "", &headers);
+        let no_caller = "";
+        let delivery = self
+            .stats()
+            .delivery(DeliveryKind::Job, name, no_caller, &headers);
         let response = self.send_job(name, data, headers).await;
 
         match response.as_ref().map(Response::status) {
-            Ok(status) => delivery
-                .end((!status.is_success()).then(|| format!("the app has answered {status}"))),
+            Ok(status) => {
+                let failure =
+                    (!status.is_success()).then(|| format!("the app has answered {status}"));
+                delivery.end(failure)
+            }
             Err(error) if error.class() == ErrorClass::Busy => delivery.discard(),
             Err(error) => delivery.end(Some(error)),
         }
@@ -89,6 +95,8 @@ impl AppChannel {
                 grpc::run_job(inner, transport, name, data, headers).await?
             }
             AppTransport::Http1(_) | AppTransport::Http2(_) => {
+                // Large data is converted in the compute pool, so that it does not block this
+                // thread.
                 let body = if data.value.len() > INLINE_BYTES {
                     inner
                         .tasks
@@ -152,6 +160,7 @@ fn decode_json(encoded: &[u8]) -> Result<Option<Json>, OverBudget> {
 /// protobuf message.
 pub fn read_json(text: &[u8]) -> Option<Any> {
     let value = json_to_value(parse_json(text).ok()?).encode_to_vec();
+    // Only decoding enforces protobuf's limit on nesting, so check that the app could read this.
     Value::decode(&*value).ok()?;
     Some(Any {
         type_url: JSON_TYPE_URL.to_owned(),
@@ -169,9 +178,10 @@ pub fn render_data(data: &Any) -> Result<Option<Json>, OverBudget> {
         return Ok(None);
     }
 
-    let value = match data.type_url == JSON_TYPE_URL {
-        true => decode_json(&data.value)?.unwrap_or_default(),
-        false => Json::String(STANDARD.encode(&data.value)),
+    let value = if data.type_url == JSON_TYPE_URL {
+        decode_json(&data.value)?.unwrap_or_default()
+    } else {
+        Json::String(STANDARD.encode(&data.value))
     };
     Ok(Some(
         serde_json::json!({"@type": data.type_url, "value": value}),

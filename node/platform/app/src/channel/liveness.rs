@@ -35,16 +35,18 @@ pub(super) async fn report_problems(inner: &AppChannelInner, probes: &AppTranspo
         let view = views.borrow_and_update().clone();
         let mut problem = outage.observe(clock::monotonic(), &view, app_id);
         if !view.port_open {
+            // An app with a closed port is down, not frozen, so forget its pending requests.
             inner.record_response();
         }
 
-        // A prefork server, such as gunicorn, opens its port before it has loaded the app.
+        // Allow more time during the start: a prefork server, such as gunicorn, opens its port
+        // before it has loaded the app.
         let probe_after = if view.config_read {
             PROBE_AFTER
         } else {
             START_GRACE
         };
-        // Health checks find a frozen app by the user's own limits.
+        // With health checks, no probe is needed: they find a frozen app by the user's own limits.
         if inner.health.is_none() && is_frozen(inner, probes, probe_after).await {
             let summary = format!("app {app_id} has its port open, but responds to no request");
             let advice = "if no long handler blocks its server, restart it. With \
@@ -52,11 +54,12 @@ pub(super) async fn report_problems(inner: &AppChannelInner, probes: &AppTranspo
             problem = Some(Problem::new(kinds::APP_DOWN, summary, advice));
         }
 
-        let is_draining = inner.draining.load(Ordering::Acquire);
-        inner
-            .tasks
-            .problems()
-            .set(kinds::APP_DOWN, problem.filter(|_| !is_draining));
+        // The app is expected to end while the node stops.
+        if inner.draining.load(Ordering::Acquire) {
+            problem = None;
+        }
+        inner.tasks.problems().set(kinds::APP_DOWN, problem);
+
         tokio::select! {
             biased;
             Ok(()) = views.changed() => {}

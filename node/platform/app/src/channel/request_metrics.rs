@@ -127,11 +127,12 @@ impl AppChannelInner {
             return;
         }
 
-        match self.speaks_http() {
-            true => drop(SentRequest::new(&self.metrics, request)),
-            false => self
-                .metrics
-                .record_grpc(ON_INVOKE, Code::Unavailable, None, Duration::ZERO),
+        if self.speaks_http() {
+            // Dropping the guard records a request without a response.
+            drop(SentRequest::new(&self.metrics, request));
+        } else {
+            self.metrics
+                .record_grpc(ON_INVOKE, Code::Unavailable, None, Duration::ZERO);
         }
     }
 }

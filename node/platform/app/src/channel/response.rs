@@ -75,6 +75,7 @@ impl AppChannelInner {
         response: AppResponse,
         limit: u64,
     ) -> Result<Bytes, Error> {
+        // Charge the body to the node's memory budget while it is read and held.
         let memory = HeldResponse::reserve_declared(
             response.declared_length().filter(|length| *length <= limit),
         );

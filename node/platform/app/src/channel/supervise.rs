@@ -327,8 +327,8 @@ impl AppSupervisor<'_> {
     /// Handles a failed request for the configuration.
     ///
     /// A proxy may listen on the port before the app starts, so the request is retried. But the app
-    /// may also speak a different protocol, so after a few attempts the node continues, and the app
-    /// hosts no actors until it responds.
+    /// may also speak a different protocol, so after a few attempts the node stops waiting, and the
+    /// app hosts no actors until it responds.
     async fn on_config_failure(&mut self, why: &str) {
         self.config_failures += 1;
         if self.config_failures < MAX_CONFIG_ATTEMPTS {

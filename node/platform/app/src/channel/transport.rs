@@ -19,9 +19,8 @@ use crate::ChannelLimits;
 
 /// How long to wait for a new connection to the app.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a connection to the app may be idle. All may be idle, because keeping them for a few
-/// seconds costs less than opening them again for the next burst. The servers of the SDKs close
-/// idle connections after 5 s, so the node does it earlier.
+/// How long a connection to the app may be idle. The servers of the SDKs close idle connections
+/// after 5 s, so the node does it earlier.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The connection pool to the app, by protocol.
@@ -45,6 +44,8 @@ impl AppTransport {
         let connections = descriptors::budget().to_app;
         let pool = http1::PoolLimits {
             max_connections: connections,
+            // Keeping all connections for a few seconds costs less than opening them again for the
+            // next burst.
             max_idle: connections,
             idle_timeout: IDLE_TIMEOUT,
             max_head_bytes: limits.head,

@@ -1,5 +1,5 @@
-//! A child process for work that only a kill can end. It is this program, with a socket as its
-//! input.
+//! A child process for work that can only be stopped by killing it. The child runs this same
+//! program, with a socket to the node as its standard input.
 
 use std::cell::RefCell;
 use std::io::{self, Read, Write};
@@ -64,7 +64,8 @@ impl ComputeChild {
             )
             .stdin(OwnedFd::from(other_end))
             .stdout(Stdio::null())
-            // After Ctrl-C, the node still finishes its requests.
+            // In its own process group, the child does not get a Ctrl-C, after which the node still
+            // needs it to finish its requests.
             .process_group(0)
             .spawn()?;
 
@@ -92,13 +93,8 @@ impl ComputeChild {
     pub fn resident_bytes(&self) -> io::Result<u64> {
         let status = self.read_proc_file("status")?;
         let field = |name: &str| {
-            status
-                .split_once(name)?
-                .1
-                .split_whitespace()
-                .next()?
-                .parse::<u64>()
-                .ok()
+            let (_, after_name) = status.split_once(name)?;
+            after_name.split_whitespace().next()?.parse::<u64>().ok()
         };
 
         let kibibytes = field("RssAnon:")
@@ -110,7 +106,8 @@ impl ComputeChild {
     /// Returns the child's CPU time in ticks of 10 ms: `utime` and `stime` of `proc_pid_stat(5)`.
     pub(super) fn cpu_ticks(&self) -> io::Result<u64> {
         let stat = self.read_proc_file("stat")?;
-        // The name in parentheses may have spaces.
+        // Count the fields after the name, which is in parentheses and may have spaces. `utime` is
+        // the twelfth of them.
         let times = stat
             .rsplit(')')
             .next()

@@ -23,8 +23,8 @@ use crate::clock;
 pub const SUBCOMMAND: &str = "__evaluate";
 /// The steps for one clock tick of CPU time, which is 10 ms.
 const STEPS_PER_TICK: u64 = 2_500_000;
-/// Bytes of a child that do not count as body memory. A child that has more after its response is
-/// ended.
+/// The memory that a child may use without charge to the budget. A child that has more after its
+/// response is killed instead of reused.
 const UNCHARGED_BYTES: u64 = 16 << 20;
 
 /// Makes the response to a request.
@@ -51,7 +51,10 @@ fn serve(mut socket: UnixStream, evaluate: Evaluate) -> io::Result<()> {
                 let response = std::panic::catch_unwind(|| {
                     parse_list(&request).map(|request| evaluate(&request))
                 });
-                if !matches!(response, Ok(Ok(response)) if write_list(&responses, &response).is_ok()) {
+                let Ok(Ok(response)) = response else {
+                    std::process::exit(1);
+                };
+                if write_list(&responses, &response).is_err() {
                     std::process::exit(1);
                 }
             }
@@ -76,7 +79,10 @@ pub(super) fn evaluate_in_child(
 
 fn exchange(request: &[&str], budget: &WorkBudget) -> io::Result<Vec<String>> {
     let idle = IDLE.lock().pop().filter(ComputeChild::is_running);
-    let child = idle.map_or_else(|| ComputeChild::start(SUBCOMMAND), Ok)?;
+    let child = match idle {
+        Some(child) => child,
+        None => ComputeChild::start(SUBCOMMAND)?,
+    };
 
     let mut meter = ChildMeter {
         child: &child,
@@ -98,7 +104,8 @@ fn exchange(request: &[&str], budget: &WorkBudget) -> io::Result<Vec<String>> {
     let response = read_list(&mut socket)?;
     drop(socket);
 
-    if meter.charge()? == 0 {
+    let charged_bytes = meter.charge()?;
+    if charged_bytes == 0 {
         IDLE.lock().push(child);
     }
     Ok(parse_list(&response)?
@@ -116,8 +123,7 @@ struct ChildMeter<'a> {
 }
 
 impl ChildMeter<'_> {
-    /// Charges the child's CPU time and memory. Returns the bytes of the child that count as body
-    /// memory.
+    /// Charges the child's CPU time and memory. Returns the bytes that it has charged.
     fn charge(&mut self) -> io::Result<u64> {
         let unpaid = self.child.cpu_ticks()?.saturating_sub(self.paid_ticks);
         self.paid_ticks += unpaid;
@@ -127,6 +133,7 @@ impl ChildMeter<'_> {
             .map_err(io::Error::other)?;
 
         let bytes = self.child.resident_bytes()?.saturating_sub(UNCHARGED_BYTES);
+        // Release the previous reservation first, so that the memory does not count twice.
         self.memory = None;
         self.memory = Some(self.budget.hold(bytes).map_err(io::Error::other)?);
         Ok(bytes)

@@ -1,4 +1,5 @@
-//! A limit that refuses a user who has many more permits than are free.
+//! A limit that refuses a user who has many more permits than are free, so that no user can starve
+//! the others. A user is any hashable key, such as an actor type or a client.
 //!
 //! The users are not in a table, which would need a lock and a limit of its own. Each user counts
 //! in two counters that its hash selects, and the lower one is its count: a count-min sketch. Two
@@ -55,8 +56,8 @@ impl FairShares {
         self.try_acquire_hashed(self.hasher.hash_one(user), None)
     }
 
-    /// Takes a permit like [`take`](Self::try_acquire), for one of the users of a group. The group
-    /// as a whole leaves permits, too.
+    /// Takes a permit like [`try_acquire`](Self::try_acquire), for one of the users of a group. The
+    /// group as a whole leaves permits, too.
     pub fn try_acquire_in_group(
         self: &Arc<Self>,
         group: impl Hash,
@@ -79,9 +80,13 @@ impl FairShares {
             .capacity
             .saturating_sub(self.taken.fetch_add(1, Ordering::Relaxed));
         let user_count = self.increment(user);
-        let group_count = group.map_or(0, |group| self.increment(group));
+        let group_count = match group {
+            Some(group) => self.increment(group),
+            None => 0,
+        };
 
-        // If it is refused, dropping it lowers the counts again.
+        // Create the permit before the check: if it is refused, dropping it lowers the counts
+        // again.
         let permit = FairPermit {
             shares: self.clone(),
             user_hash: user,

@@ -1,4 +1,5 @@
-//! A limit for work that waits: permits for all users, and a few that are reserved for each one.
+//! A limit for work that waits: permits for all users, and a few that are reserved for each one. A
+//! user is a name, such as that of an actor type or an app.
 //!
 //! If the work of one user hangs, it can hold all common permits. The other users then continue
 //! with their reserved ones. While common permits are left, the user does not matter.

@@ -1,9 +1,11 @@
-//! Tracks which Component names of a namespace refer to one broker, and so share their topics.
+//! Tracks which Component names of a namespace refer to one broker, and so share their topics. With
+//! a real broker, two Components with the same address see the same events, and the built-in broker
+//! imitates that.
 //!
 //! The topics of a name are kept under its *stored name*. A new name gets that of a known name with
-//! the same [`ServerIdentity`], and keeps it. The table also has the protected topics of each name,
-//! because the nodes that use the other names may not have its file. The table is stored as JSON,
-//! so its fields are part of the disk format.
+//! the same [`ServerIdentity`], and keeps it. The table also has the protected topics of each name
+//! (those that only listed apps may use), because the nodes that use the other names may not have
+//! its file. The table is stored as JSON, so its fields are part of the disk format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +16,8 @@ use crate::pubsub::component::PubsubComponent;
 use crate::pubsub::server_identity::ServerIdentity;
 use crate::pubsub::sharing::{ProtectedTopics, TopicSharing};
 
-/// The stored names that have topics or groups, each with those of its topics that have events.
+/// The stored names that have topics or consumer groups. Each maps to the names of its topics that
+/// have events.
 pub type UsedNames = BTreeMap<String, BTreeSet<String>>;
 
 /// The names of one namespace that have had the address of a broker.
@@ -25,6 +28,7 @@ pub struct AliasTable {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct AliasEntry {
+    /// The name under which this name's topics are kept.
     stored: String,
     /// The declarations by app id. Apps may have different files for one name, and no app lifts the
     /// protection of another.
@@ -129,7 +133,8 @@ impl AliasTable {
             let Some(entry) = self.names.get_mut(&component.name) else {
                 continue;
             };
-            // The table does not grow with apps that add nothing.
+            // Record an app only if it adds a server or protections, or is recorded already, so
+            // that the table does not grow with every app.
             let adds_server = component.server.is_some() && !entry.has_same_server(component);
             if adds_server || !component.protected.is_empty() || entry.apps.contains_key(app_id) {
                 let declared = BrokerDeclaration {
@@ -155,19 +160,16 @@ impl AliasTable {
             return None;
         }
         self.unshared_names(new).into_iter().find(|stored| {
-            // Any app may have published the events of an open topic. They must not reach a
-            // protected one.
+            // Any app may have published the events of an unprotected topic. So do not join if that
+            // would put such events into a topic that the new component protects.
             let is_open = |topic: &str| {
                 !self
                     .names
                     .values()
                     .any(|entry| entry.stored == *stored && entry.protects(topic))
             };
-            !used
-                .get(stored)
-                .into_iter()
-                .flatten()
-                .any(|topic| new.protected.contains_key(topic) && is_open(topic))
+            let mut topics_with_events = used.get(stored).into_iter().flatten();
+            !topics_with_events.any(|topic| new.protected.contains_key(topic) && is_open(topic))
         })
     }
 

@@ -1,5 +1,6 @@
 //! Settings and metadata of other brokers that decide when, in which order or to whom an event
-//! goes.
+//! goes. The built-in broker stands in for those brokers, so it obeys or refuses each such setting
+//! instead of silently delivering differently.
 //!
 //! | module | subject |
 //! |---|---|

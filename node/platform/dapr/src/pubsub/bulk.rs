@@ -64,8 +64,8 @@ pub fn read_entries(body: &[u8]) -> Result<Vec<PublishEntry<'_>>, Error> {
     entries.iter().map(read_entry).collect()
 }
 
-/// An array of objects. It keeps only one more than [`MAX_ENTRIES`], because small ones grow much
-/// in memory.
+/// An array of objects. It keeps at most one more than [`MAX_ENTRIES`], which is enough to detect
+/// an excess: parsed entries take far more memory than their text.
 #[derive(Default)]
 struct BulkEntries<'a>(Vec<JsonFields<'a>>);
 
@@ -103,14 +103,12 @@ pub fn check_entries(entries: &[PublishEntry<'_>]) -> Result<(), Error> {
     }
 
     let mut ids = HashSet::with_capacity(entries.len());
-    let has_unique_ids = entries
-        .iter()
-        .all(|entry| !entry.id.is_empty() && ids.insert(&entry.id));
-    if has_unique_ids {
-        Ok(())
-    } else {
-        Err(Error::EntryId)
+    for entry in entries {
+        if entry.id.is_empty() || !ids.insert(&entry.id) {
+            return Err(Error::EntryId);
+        }
     }
+    Ok(())
 }
 
 fn read_entry<'a>(fields: &JsonFields<'a>) -> Result<PublishEntry<'a>, Error> {

@@ -1,5 +1,6 @@
-//! A Component of the type `pubsub.*`: a name for the built-in broker, with its settings and
-//! scopes.
+//! Reads a Dapr Component of the type `pubsub.*`. Whichever broker the file names (the *named
+//! broker*, such as Kafka), the built-in broker serves it. The Component supplies a name, settings,
+//! and the *scopes* that say which app may use which topic.
 //!
 //! Existing files were written for other brokers, so a setting is accepted under the names that
 //! those brokers use. A setting without effect is not an error, but an invalid value of a known
@@ -89,7 +90,7 @@ pub struct PubsubComponent {
     pub is_local: bool,
     /// The consumer group of the app: `consumerID`, or else the app id.
     pub group: String,
-    /// Whether the setting of `group` has `{uuid}`, so the group ends with this node.
+    /// Whether the group's name has `{uuid}`, so that the group lasts only as long as this process.
     pub is_group_ephemeral: bool,
     /// How the broker keeps and delivers the events.
     pub settings: BrokerSettings,
@@ -100,14 +101,15 @@ pub struct PubsubComponent {
     /// The namespace, if a setting has `{namespace}`. Otherwise empty.
     topic_prefix: String,
     scopes: TopicScopes,
-    /// The protected topics with the rights of all apps, for the other names of the broker.
+    /// The protected topics with the rights of all apps. Other Components on the same broker
+    /// inherit them, so that an app cannot bypass the protection.
     pub(crate) protected: ProtectedTopics,
-    /// The broker that the file names. The reader of the file sets it, because it may need secrets.
+    /// The broker that the file names. The code that loads the file sets this, because the address
+    /// may be in a secret.
     pub server: Option<ServerIdentity>,
-    /// Whether that broker is not Redis, and is on another host. The reader of the file sets this,
-    /// too.
+    /// Whether `server` is on another machine and is not Redis. Set together with `server`.
     pub is_remote: bool,
-    /// The topics shared with other names of the broker. Set by `AliasTable::resolve`.
+    /// The topics shared with other Components on the same broker. Set by `AliasTable::resolve`.
     pub sharing: TopicSharing,
 }
 
@@ -180,7 +182,7 @@ pub fn is_valid_name(name: &str) -> bool {
     (1..=MAX_NAME).contains(&name.len()) && !name.chars().any(char::is_control)
 }
 
-/// Whether a setting with this name has an effect for some type. Ignores case.
+/// Whether a setting with this name has an effect for at least one type of Component. Ignores case.
 pub fn is_known_setting(name: &str) -> bool {
     KNOWN_SETTINGS
         .into_iter()
@@ -234,7 +236,7 @@ impl PubsubComponent {
         let group = values.find(GROUP).map_or(user.app_id, |(_, group)| group);
         let rules =
             PubsubRules::read(BrokerKind::from_component_type(kind), user.app_id, |name| {
-                Some(values.find(&[name])?.1)
+                values.find(&[name]).map(|(_, value)| value)
             })?;
         let group = rules.group.as_deref().unwrap_or(group);
 
@@ -254,6 +256,7 @@ impl PubsubComponent {
         let has_namespace = settings
             .iter()
             .any(|(_, value)| value.contains("{namespace}"));
+        let topic_prefix = if has_namespace { user.namespace } else { "" };
         Ok(Self {
             name: name.to_owned(),
             kind: kind.to_owned(),
@@ -268,18 +271,14 @@ impl PubsubComponent {
                 .map(|(name, _)| name.clone())
                 .filter(|name| is_ignored(kind, name))
                 .collect(),
-            topic_prefix: if has_namespace {
-                user.namespace.to_owned()
-            } else {
-                String::new()
-            },
+            topic_prefix: topic_prefix.to_owned(),
             scopes: TopicScopes {
                 allowed: values.topics(ALLOWED),
                 protected: values.topics(PROTECTED),
                 publishing: values.topics_by_app(PUBLISHING)?.remove(user.app_id),
                 subscribing: values.topics_by_app(SUBSCRIBING)?.remove(user.app_id),
             },
-            protected: values.protected_topics(if has_namespace { user.namespace } else { "" })?,
+            protected: values.protected_topics(topic_prefix)?,
             server: None,
             is_remote: false,
             sharing: TopicSharing::default(),
@@ -287,15 +286,17 @@ impl PubsubComponent {
     }
 
     /// Returns the delay after a failed attempt, counted from 1, if the settings of the named
-    /// broker give one.
+    /// broker give one. `redeliverInterval` overrides them, and the result is then `None`.
     pub fn configured_retry_delay(&self, attempt: u32) -> Option<Duration> {
+        if self.settings.first_retry.is_some() {
+            return None;
+        }
+
         let delays = &self.rules.retry_delays;
-        let delay = delays
+        delays
             .get(attempt.saturating_sub(1) as usize)
-            .or(delays.last());
-        delay
+            .or(delays.last())
             .copied()
-            .filter(|_| self.settings.first_retry.is_none())
     }
 
     /// Whether the scopes let the app publish to this topic.
@@ -510,7 +511,7 @@ impl ExpandedSettings {
             .transpose()
     }
 
-    /// Whether the setting has the second of two words.
+    /// Parses a setting that must be one of two `words`, and returns whether it is the second.
     fn is_second_word(
         &self,
         names: &[&'static str],
@@ -562,7 +563,7 @@ impl ExpandedSettings {
         let text = self.find(&[name]).map_or("", |(_, text)| text);
         let mut lists = BTreeMap::<String, BTreeSet<String>>::new();
         for entry in text.split(';').filter(|entry| !entry.trim().is_empty()) {
-            // With a comma in place of a semicolon, the next app would have no limit.
+            // Refuse a comma in place of a semicolon, which would leave the next app unrestricted.
             let (app, list) = entry
                 .split_once('=')
                 .filter(|(app, list)| !app.contains(',') && !list.contains('='))
@@ -587,6 +588,7 @@ fn parse_topics(list: &str) -> BTreeSet<String> {
         .collect()
 }
 
+/// Treats zero as not set.
 fn positive<T: Default + PartialEq>(value: Option<T>) -> Option<T> {
     value.filter(|value| *value != T::default())
 }

@@ -1,8 +1,8 @@
-//! Converts what an app publishes into the event that the broker stores: a CloudEvent in JSON, or
-//! the raw bytes.
+//! Converts what an app publishes into the event that the broker stores: a CloudEvent in JSON (the
+//! *envelope*), or the raw bytes.
 //!
-//! JSON of the app stays text, so numbers keep their digits. The broker never reads an envelope:
-//! key and expiry are fields beside it.
+//! The app's JSON is copied as text, so numbers keep all their digits. The broker never parses an
+//! envelope, so the order key and the expiry are stored beside it.
 //!
 //! Sources: CloudEvents 1.0, "JSON Event Format"; Dapr's pages "Publishing & subscribing messages
 //! with Cloudevents", "Message Time-to-Live" and "How-To: Enable the transactional outbox pattern".
@@ -81,7 +81,7 @@ pub struct EventOrigin<'a> {
 /// Why an event cannot be built.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The metadata `rawPayload` has this value.
+    /// The metadata `rawPayload` has this value, which is not a boolean.
     #[error("rawPayload value must be a valid boolean: actual is '{0}'")]
     RawPayload(String),
     /// The metadata requests something that the broker cannot do.
@@ -139,13 +139,14 @@ pub struct OutgoingEventBuilder<'a> {
     origin: EventOrigin<'a>,
     /// The JSON object of the fields that the origin gives.
     shared_json: Bytes,
-    /// The id and the envelope of the last event. The next event uses their memory again.
+    /// Scratch buffers for the id and the envelope, which are reused from event to event.
     id: String,
     json: Vec<u8>,
     chunk: PayloadChunk,
 }
 
-/// The memory for the next payloads. An allocation for each one would cost more than its JSON.
+/// The memory for the next payloads. An allocation for each one would take longer than writing its
+/// JSON.
 #[derive(Debug, Default)]
 struct PayloadChunk {
     spare: BytesMut,
@@ -161,7 +162,7 @@ impl PayloadChunk {
     fn copy(&mut self, payload: &[u8]) -> Bytes {
         let chunk = &mut self.spare;
         if chunk.capacity() < payload.len() {
-            // The rest of a chunk is lost, and it is less than the payload that does not fit.
+            // The rest of the old chunk is wasted, but it is smaller than this payload.
             *chunk = BytesMut::with_capacity(payload.len().max(self.used.min(CHUNK_BYTES)));
         }
         self.used += payload.len();
@@ -221,8 +222,9 @@ impl OutgoingEventBuilder<'_> {
         };
         let expires_at = fields.set_expiration(expiry);
 
+        let has_app_fields = is_app_envelope || fields.set_overrides(&metadata);
         // The shared fields can be reused only if the app has overridden none of them.
-        if is_app_envelope || fields.set_overrides(&metadata) {
+        if has_app_fields {
             origin.fill_defaults(&mut fields);
             fields.write_json(b"{}", &mut self.json);
         } else {
@@ -265,10 +267,15 @@ impl<'a> EventOrigin<'a> {
         value: &[u8],
         metadata: &EventMetadata,
     ) -> Result<OutgoingEvent, Error> {
-        // This key selects the state's partition, so any other name of the order key comes first.
+        // In a state operation, `partitionKey` selects the state's partition. So it serves as the
+        // order key only if the metadata has no other.
         const STATE_PARTITION_KEY: &str = "partitionKey";
         let mut terms = self.rules.publish_terms(self.now, |name| {
-            metadata_value(metadata, name).filter(|_| name != STATE_PARTITION_KEY)
+            if name == STATE_PARTITION_KEY {
+                None
+            } else {
+                metadata_value(metadata, name)
+            }
         })?;
         terms.key = terms
             .key
@@ -332,7 +339,7 @@ impl<'a> EventOrigin<'a> {
         }
     }
 
-    /// Returns the end of the time to live, which begins when the event is due.
+    /// Returns when the event expires. Its time to live counts from when it is due.
     fn expiry(&self, metadata: &EventMetadata, due_at: Option<Timestamp>) -> Option<Timestamp> {
         let ttl = time_to_live(metadata).or(self.rules.default_ttl)?;
         let start = due_at.unwrap_or(self.now).max(self.now);

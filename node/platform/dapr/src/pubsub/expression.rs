@@ -1,10 +1,12 @@
-//! An expression of the Common Expression Language (CEL) over one variable, `event`: the envelope
-//! as a map.
+//! An expression of the Common Expression Language (CEL) over one variable, `event`: the CloudEvent
+//! envelope as a map. A subscription uses expressions to choose the route or the actor for an
+//! event.
 //!
 //! The app writes the expression, but any publisher chooses the event, and the library has no limit
 //! of its own. So an upper bound of the cost for an event is estimated before the expression runs,
-//! as cel-go's cost estimator does it. The [`WorkBudget`] of the event pays for it, and for parsing
-//! the event. All rules of a subscription share that budget.
+//! as cel-go's cost estimator does it. That cost and the cost of parsing the event are charged to
+//! the event's [`WorkBudget`], which counts CPU work in *steps*. All rules of a subscription share
+//! that budget.
 //!
 //! Only the fields of the envelope that the expression names are parsed. As in Dapr, a JSON number
 //! is a `double`. It can be compared with an `int`.
@@ -32,8 +34,8 @@ use self::names::{VARIABLE, check_names};
 use crate::pubsub::pattern::{CelPattern, MAX_PATTERN_BYTES};
 use crate::pubsub::received::ReceivedEvent;
 
-/// The budget for reading one event and finding its route or its actor. The steps take about a
-/// second at most.
+/// The budget for reading one event and finding its route or its actor. This many steps take about
+/// a second at most.
 pub const EVENT_STEPS: u64 = 1 << 27;
 
 /// The longest expression in bytes.
@@ -44,8 +46,8 @@ const MAX_DEPTH: u16 = 32;
 const PARSING_STEPS: u64 = 2 << 10;
 /// The maximum ratio of an interpreter value's memory to its estimated size.
 const MEMORY_OVERHEAD: u64 = 3;
-/// The function that replaces `matches`, for which the library compiles the pattern at each use. No
-/// expression can name it.
+/// The internal function that replaces `matches`, because the library's own compiles the pattern at
+/// each use. The `@` keeps expressions from calling it directly.
 const MATCHES: &str = "@matches";
 /// The limit up to which a `double` holds every integer exactly.
 const MAX_EXACT_INTEGER: u64 = 1 << 53;
@@ -72,6 +74,7 @@ pub struct EventScope<'a> {
     parsed: Value,
     /// The interpreter context, whose variable is a copy of `parsed`.
     context: Option<Context<'static, 'static>>,
+    /// The reservations for `parsed` and `context`, which are released with the scope.
     memory: Vec<WorkMemory>,
 }
 
@@ -163,11 +166,11 @@ impl EventExpression {
     ///
     /// The expression fails for this event, or its result is neither a string nor a number.
     pub fn evaluate_to_string(&self, event: &mut EventScope<'_>) -> Result<String, Error> {
-        match &self.evaluate(event)? {
+        let text = match &self.evaluate(event)? {
             cel::Value::String(text) => Some(text.as_str().to_owned()),
             cel::Value::Int(number) => Some(number.to_string()),
             cel::Value::UInt(number) => Some(number.to_string()),
-            // A larger one has lost digits, so two numbers could give the same text.
+            // A float above this limit has lost digits, so two numbers could give the same text.
             cel::Value::Float(number) => {
                 (number.abs() <= MAX_EXACT_INTEGER as f64).then(|| number.to_string())
             }
@@ -179,8 +182,8 @@ impl EventExpression {
             | cel::Value::Opaque(_)
             | cel::Value::Struct(_)
             | cel::Value::Null => None,
-        }
-        .ok_or(Error::WrongType("a string or a number"))
+        };
+        text.ok_or(Error::WrongType("a string or a number"))
     }
 
     /// Charges the estimated work and memory to the budget, and then runs the interpreter.
@@ -312,19 +315,19 @@ fn compile_patterns(
     let mut recurse = |node: &mut IdedExpr| compile_patterns(node, patterns, budget);
     match &mut node.expr {
         Expr::Call(call) => {
-            call.target
-                .as_deref_mut()
-                .into_iter()
-                .chain(&mut call.args)
-                .try_for_each(recurse)?;
-            if call.func_name == "matches" {
-                compile_pattern(call, patterns, budget)
-            } else {
-                Ok(())
+            if let Some(target) = call.target.as_deref_mut() {
+                recurse(target)?;
             }
+            call.args.iter_mut().try_for_each(recurse)?;
+            if call.func_name == "matches" {
+                compile_pattern(call, patterns, budget)?;
+            }
+            Ok(())
         }
-        Expr::Comprehension(comprehension) => recurse(&mut comprehension.iter_range)
-            .and_then(|()| recurse(&mut comprehension.loop_step)),
+        Expr::Comprehension(comprehension) => {
+            recurse(&mut comprehension.iter_range)?;
+            recurse(&mut comprehension.loop_step)
+        }
         Expr::Select(select) => recurse(&mut select.operand),
         Expr::List(list) => list.elements.iter_mut().try_for_each(recurse),
         Expr::Map(map) => map
@@ -346,6 +349,7 @@ fn compile_pattern(
     patterns: &mut Vec<CelPattern>,
     budget: &WorkBudget,
 ) -> Result<(), Error> {
+    // Rewrite `text.matches(pattern)` as `matches(text, pattern)`.
     if let Some(text) = call.target.take() {
         call.args.insert(0, *text);
     }

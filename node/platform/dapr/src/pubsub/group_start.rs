@@ -1,9 +1,9 @@
-//! Where a new consumer group begins, and whether it ends with its node.
+//! Decides at which event of a topic a new consumer group begins.
 //!
-//! The user's offset takes precedence. Without one, an ephemeral group begins now, the first
-//! durable group of a topic gets everything, and a later one begins where the named broker would
-//! let it. The log orders the registrations, so all shards agree on the first group, also for a
-//! subscription with a wildcard.
+//! The user's offset takes precedence. Without one, an ephemeral group, which lasts only as long as
+//! its node, gets only future events. The first durable group of a topic gets everything, and a
+//! later one begins where it would with the broker that its Component names. The log orders the
+//! registrations, so all shards agree on the first group, also for a subscription with a wildcard.
 //!
 //! Source: Dapr's components. That of Redis creates a group at the id 0, and that of `JetStream`
 //! delivers all by default. Kafka's begins at the newest offset. The others give a group a new

@@ -1,5 +1,6 @@
-//! The regular expression of CEL's `matches`. It is compiled once, and each use pays for its worst
-//! case: the length of the text times the states of the automaton.
+//! The regular expression of CEL's `matches`, with a bound on its cost, because publishers choose
+//! the text. It is compiled once. Each use is charged to a `WorkBudget`, which counts CPU work in
+//! *steps*, for its worst case: the length of the text times the states of the automaton.
 //!
 //! Source: "Syntax" in the wiki of RE2, to which CEL's language definition refers.
 
@@ -11,13 +12,15 @@ use regex::{Regex, RegexBuilder};
 const INITIAL_SIZE_LIMIT: usize = 512;
 /// The maximum total size of the automata of one expression.
 pub const MAX_PATTERN_BYTES: usize = 512 << 10;
+/// The assumed size of one state of the automaton.
 const STATE_BYTES: usize = 32;
 /// What the cache of a search may need beyond the size of its automaton, in bytes.
 const CACHE_BYTES: usize = 32 << 10;
 /// The steps to compile any pattern. They limit how many patterns an app can have.
 const PATTERN_STEPS: u64 = 1 << 19;
-/// The steps of an attempt to compile: for a byte of the automaton, and for a byte of the pattern.
+/// The cost of one attempt to compile, for each byte of the size limit.
 const STEPS_PER_AUTOMATON_BYTE: usize = 32;
+/// The cost of one attempt to compile, for each byte of the pattern.
 const STEPS_PER_PATTERN_BYTE: usize = 1 << 10;
 /// The steps to compile a class with the flag `i`: the library visits each of up to a million
 /// characters.
@@ -111,7 +114,8 @@ fn with_ascii_classes(pattern: &str) -> String {
             Some('W') => ascii.push_str("[^0-9A-Za-z_]"),
             Some('b') => ascii.push_str(r"(?-u:\b)"),
             Some('B') => ascii.push_str(r"(?-u:\B)"),
-            escaped => ascii.extend([letter].into_iter().chain(escaped)),
+            Some(other) => ascii.extend([letter, other]),
+            None => ascii.push(letter),
         }
     }
     ascii

@@ -1,5 +1,5 @@
-//! An envelope as a subscriber reads it. A field is parsed only when a rule or a gRPC app needs it,
-//! so an HTTP app gets the stored bytes.
+//! A stored CloudEvent (an *envelope*) on its way to a subscriber. A field is parsed only when a
+//! routing rule or a gRPC app needs it. An HTTP app gets the stored bytes unchanged.
 
 use std::collections::BTreeMap;
 
@@ -169,8 +169,8 @@ impl ReceivedEvent {
         self.text("traceparent").or_else(|| self.text("traceid"))
     }
 
-    /// Returns the data as a gRPC app gets it, or `None` if the content type is neither JSON nor
-    /// text, and Dapr then sends no data.
+    /// Returns the data as a gRPC app gets it. Returns `None` if the content type is neither JSON
+    /// nor text, because Dapr sends no data in that case.
     ///
     /// # Errors
     ///
@@ -180,10 +180,9 @@ impl ReceivedEvent {
         if non_null_field("data_base64").is_some() {
             let bytes = self
                 .text("data_base64")
-                .and_then(|text| STANDARD.decode(text).ok());
-            return bytes
-                .map(|bytes| Some(Bytes::from(bytes)))
-                .ok_or(Error::InvalidBase64);
+                .and_then(|text| STANDARD.decode(text).ok())
+                .ok_or(Error::InvalidBase64)?;
+            return Ok(Some(Bytes::from(bytes)));
         }
 
         let Some(json) = non_null_field("data") else {
@@ -220,11 +219,9 @@ impl ReceivedEvent {
                 MAX_STORED_FIELDS,
                 "JSON values in the extensions of its CloudEvent",
             )?;
-            extensions.extend(
-                serde_json::from_slice(json)
-                    .ok()
-                    .map(|value| (name.to_owned(), value)),
-            );
+            if let Ok(value) = serde_json::from_slice(json) {
+                extensions.insert(name.to_owned(), value);
+            }
         }
         Ok(extensions)
     }

@@ -1,8 +1,9 @@
-//! Identifies the server that a Component names, by its type, addresses, database or virtual host,
-//! and account.
+//! Identifies the external server that a Dapr Component names, by a digest of its type, addresses,
+//! database or virtual host, and account. The node never connects there, but must know when two
+//! Components with different names mean the same data.
 //!
-//! Only listed settings count, and only listed parts of a connection string. So no password enters
-//! the digest. The digest is stored, so it is part of the disk format.
+//! Only the settings and the parts of a connection string that are listed here count, so no
+//! password enters the digest. The digest is stored, so it is part of the disk format.
 //!
 //! Sources: Dapr's reference pages of pub/sub brokers and state stores, and "RabbitMQ URI
 //! Specification".
@@ -113,11 +114,13 @@ impl ServerIdentity {
         }
 
         for name in DATABASE_SETTINGS.iter().chain(&["port"]) {
-            let value =
-                non_empty_setting(name).filter(|value| value != "0" && value != default_port);
-            parts
-                .databases
-                .extend(value.map(|value| format!("{name}={value}")));
+            // Database 0 and the default port mean the same as no setting.
+            if let Some(value) = non_empty_setting(name)
+                && value != "0"
+                && value != default_port
+            {
+                parts.databases.insert(format!("{name}={value}"));
+            }
         }
 
         let accounts = if broker == BrokerKind::SnsSqs {
@@ -129,7 +132,7 @@ impl ServerIdentity {
             .accounts
             .extend(accounts.iter().filter_map(|name| non_empty_setting(name)));
         if broker == BrokerKind::RabbitMq {
-            // The account of a URL that names none.
+            // `guest` is the default account, so naming it must not change the identity.
             parts.accounts.remove("guest");
         }
 
@@ -142,9 +145,10 @@ impl ServerIdentity {
     }
 }
 
-/// Whether a pub/sub Component names a broker on another host, which may have readers that we never
-/// reach. Redis does not count: it is Dapr's default, and seldom has other readers. The parameters
-/// are those of [`ServerIdentity::from_settings`].
+/// Whether a pub/sub Component names a broker on another machine. Such a broker may have other
+/// readers, which the events of the built-in broker never reach. Redis does not count: it is Dapr's
+/// default, and seldom has other readers. The parameters are those of
+/// [`ServerIdentity::from_settings`].
 pub fn is_remote_broker(kind: &str, setting: impl Fn(&str) -> Option<String>) -> bool {
     let broker = BrokerKind::from_component_type(kind);
     if matches!(
@@ -154,7 +158,7 @@ pub fn is_remote_broker(kind: &str, setting: impl Fn(&str) -> Option<String>) ->
         return false;
     }
 
-    // These are in their cloud, unless `endpoint` names an emulator.
+    // These brokers need no address: they are remote unless `endpoint` names a local emulator.
     let is_cloud = matches!(broker, BrokerKind::SnsSqs | BrokerKind::GooglePubSub);
     let names: &[&str] = if is_cloud {
         &["endpoint"]
@@ -195,11 +199,13 @@ impl ServerParts {
             return self.add_pairs(text);
         }
 
-        // A password may have a comma, so only its scheme begins the next URL.
+        // A password may contain a comma, so split a list of URLs at the scheme instead.
         match text.split_once("://") {
-            Some((scheme, _)) => text
-                .split(format!("{scheme}://").as_str())
-                .for_each(|url| self.add_url(url)),
+            Some((scheme, _)) => {
+                for url in text.split(format!("{scheme}://").as_str()) {
+                    self.add_url(url);
+                }
+            }
             None => self.add_url(text),
         }
     }
@@ -229,12 +235,12 @@ impl ServerParts {
     /// Parses `account:password@host:port,host:port/database?options`. Only a host is needed.
     fn add_url(&mut self, url: &str) {
         let (credentials, rest) = url.rsplit_once('@').unwrap_or(("", url));
-        // Credentials without a colon may be a token.
-        let account = credentials
-            .split_once(':')
-            .map(|(account, _)| account.to_owned());
-        self.accounts
-            .extend(account.filter(|account| !account.is_empty()));
+        // Credentials without a colon may be a secret token, so they are left out.
+        if let Some((account, _password)) = credentials.split_once(':')
+            && !account.is_empty()
+        {
+            self.accounts.insert(account.to_owned());
+        }
 
         let rest = rest
             .split_once('?')
@@ -245,7 +251,7 @@ impl ServerParts {
             self.databases.insert(database.to_owned());
         }
 
-        // Some clients of Redis write `host:port,password=...`.
+        // Stop at the first option, because some Redis clients write `host:port,password=...`.
         for address in hosts
             .split(',')
             .map(str::trim)
@@ -260,6 +266,7 @@ impl ServerParts {
             return;
         }
 
+        // The last colon of an IPv6 address such as `[::1]` does not begin a port.
         let with_port = address
             .rsplit_once(':')
             .filter(|(_, port)| !port.ends_with(']'));

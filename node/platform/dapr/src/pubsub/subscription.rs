@@ -1,4 +1,5 @@
-//! Parses subscriptions of all three kinds, resolves their precedence, and routes events.
+//! Parses subscriptions (from a file, from the app's list, or from a gRPC stream), resolves their
+//! precedence, and finds the path or the actor to which an event goes.
 //!
 //! An invalid subscription is refused on its own, whereas Dapr refuses the app's whole list.
 //!
@@ -147,7 +148,7 @@ pub struct ActorTarget {
 /// Why a subscription is refused, or why an event has no path and no actor.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The JSON has a different form.
+    /// The JSON does not have the expected form.
     #[error(transparent)]
     Json(#[from] json::Error),
     /// This field does not pass [`is_valid_name`].
@@ -186,15 +187,16 @@ pub struct RefusedSubscription {
     pub pubsub: String,
     /// The topic, or empty if it cannot be read.
     pub topic: String,
-    /// The entry's routes, as far as they can be read. The app has handlers there, although they
-    /// get no events.
+    /// The entry's routes, as far as they can be read. They get no events, but still count as the
+    /// app's event handlers.
     pub paths: Vec<String>,
     /// The reason for the refusal.
     pub why: Error,
 }
 
-/// Reads the response to `GET /dapr/subscribe`. An empty body and `null` have no entries. The
-/// caller pays for the tree of the body, and `budget` for the expressions.
+/// Reads the response to `GET /dapr/subscribe`. An empty body and `null` have no entries. Compiling
+/// the expressions is charged to `budget`. The caller must account for the memory of the parsed
+/// body.
 ///
 /// # Errors
 ///
@@ -235,10 +237,14 @@ fn entry_paths(entry: &Value) -> Vec<String> {
         .map(|rule| &rule["path"]);
     let paths = rules.chain([&entry["routes"]["default"], &entry["route"]]);
 
-    let method = entry["metadata"]["actorType"]
-        .as_str()
-        .zip(entry["metadata"]["actorMethod"].as_str());
-    let actor_route = method.map(|(actor_type, method)| actor_method_route(actor_type, method));
+    let metadata = &entry["metadata"];
+    let actor_route = match (
+        metadata["actorType"].as_str(),
+        metadata["actorMethod"].as_str(),
+    ) {
+        (Some(actor_type), Some(method)) => Some(actor_method_route(actor_type, method)),
+        (None, _) | (_, None) => None,
+    };
 
     paths
         .filter_map(Value::as_str)
@@ -254,12 +260,14 @@ pub fn actor_method_route(actor_type: &str, method: &str) -> String {
 }
 
 /// Selects one subscription for each component, topic and group: the last programmatic one, or else
-/// the first declarative one. Declarative ones come first in the result. Streams do not compete.
+/// the first declarative one. Declarative ones come first in the result. Streaming subscriptions
+/// take no part in this.
 pub fn effective_subscriptions(
     programmatic: &[Arc<TopicSubscription>],
     declarative: &[Arc<TopicSubscription>],
 ) -> Vec<Arc<TopicSubscription>> {
     let mut seen = BTreeSet::new();
+    // Only the first subscription that claims a key gets `true`.
     let mut claim_key = |subscription: &&Arc<TopicSubscription>| {
         seen.insert((
             subscription.pubsub.clone(),
@@ -423,8 +431,8 @@ impl TopicSubscription {
     ///
     /// # Errors
     ///
-    /// A condition fails for this event. Later rules are not tried: the event may be meant for this
-    /// one.
+    /// A condition fails for this event. Later rules are not tried: the event may be meant for the
+    /// rule that failed.
     pub fn route(&self, event: &ReceivedEvent, budget: &WorkBudget) -> Result<Option<&str>, Error> {
         let mut scope = EventScope::new(event, budget);
         for rule in &self.rules {
@@ -472,11 +480,13 @@ impl ActorTarget {
         xxh3_64(format!("{}\0{}\0{}", self.actor_type, self.method, self.id.as_str()).as_bytes())
     }
 
-    /// Returns the name under which actors keep the marks of this group. It is part of the disk
+    /// Returns the name under which actors keep the *marks* of this group: the records of the last
+    /// events that they have processed, by which they detect duplicates. It is part of the disk
     /// format.
     ///
-    /// Each expression has its own marks. A new one may lead a waiting event to an actor that has
-    /// had later events under the old one, and that actor must not treat it as a duplicate.
+    /// Each `actorId` expression has its own marks. A changed expression may send a waiting event
+    /// to an actor that has had later events under the old one, and that actor must not treat it as
+    /// a duplicate.
     pub fn marks_name(&self, group: &str) -> String {
         format!("{group}\0{:016x}", xxh3_64(self.id.as_str().as_bytes()))
     }

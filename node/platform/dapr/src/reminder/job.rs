@@ -1,4 +1,4 @@
-//! Job requests and their schedules.
+//! The requests of Dapr's Jobs API, and their schedules.
 //!
 //! A job belongs to an app, and any instance of the app may run it. It is stored as a reminder
 //! under its own key, with the texts of the request. Its schedule is a length of time
@@ -6,8 +6,8 @@
 //! first of six is for seconds. A cron expression is in UTC, unless it begins with a time zone:
 //! `CRON_TZ=Europe/Berlin 0 30 7 * * *`.
 //!
-//! As with reminders, missed runs are made up for, except those from before the registration, and
-//! no run comes early. A job may choose to leave them out (`missed`).
+//! As with reminders, no run comes early, and missed runs are made up for, except those from before
+//! the registration. A job may choose to skip missed runs.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ pub fn parse_app_id(actor_type: &str) -> Option<&str> {
     actor_type.strip_prefix(JOB_TYPE_PREFIX)
 }
 
-/// Returns the name of the job that makes the ticks of a cron binding. `schedule_checksum` is a checksum of
+/// Returns the name of the job that makes the ticks of a cron binding. The checksum is that of
 /// the schedule's text. The end of the name says that missed ticks are left out.
 pub fn cron_binding_job_name(binding: &str, schedule_checksum: u32) -> String {
     format!("{CRON_JOB_PREFIX}{binding}.{schedule_checksum:08x}.missed-none")
@@ -77,7 +77,7 @@ pub struct JobRequest {
     pub repeats: Option<u32>,
     /// The first run: an instant or a duration. `None`: the first time of the schedule.
     pub due_time: Option<String>,
-    /// The end: an instant, or a duration from the due time if there is one, else from the
+    /// The expiry: an instant, or a duration from the due time if there is one, else from the
     /// registration.
     pub ttl: Option<String>,
     /// Whether to replace an existing job of the same name. If not, such a job is an error.
@@ -123,13 +123,13 @@ pub enum JobScheduleError {
     /// The beginning of the schedule's text, and why it was refused.
     #[error("the schedule {0:?} is neither @every with a duration, nor a cron expression: {1}")]
     Schedule(String, String),
-    /// The due time is outside the grammar, or beyond the calendar.
+    /// The due time cannot be parsed, or is out of range.
     #[error("the due time is neither a time nor a duration")]
     DueTime,
-    /// The ttl is outside the grammar, or beyond the calendar.
+    /// The ttl cannot be parsed, or is out of range.
     #[error("the ttl is neither a time nor a duration")]
     Ttl,
-    /// The first run would come after the end.
+    /// The first run would come after the job has expired.
     #[error("the job would never run: its ttl ends before its first run")]
     TtlBeforeDue,
     /// There is no due time, and no schedule that has a next time.
@@ -163,7 +163,7 @@ impl JobSchedule {
     ///
     /// # Errors
     ///
-    /// A text outside the grammar, or texts by which the job would never run.
+    /// A text cannot be parsed, or the job would never run.
     pub fn new(
         due_time: &str,
         schedule: &str,
@@ -300,10 +300,10 @@ impl JobRepetition {
         if let Some(length) = text.strip_prefix("@every ") {
             let interval =
                 parse_interval(length.trim()).map_err(|error| invalid(error.to_string()))?;
-            return match interval.is_zero() || interval.is_negative() {
-                true => Err(invalid("the duration must be longer than zero".to_owned())),
-                false => Ok(JobRepetition::Every(interval.round_up())),
-            };
+            if interval.is_zero() || interval.is_negative() {
+                return Err(invalid("the duration must be longer than zero".to_owned()));
+            }
+            return Ok(JobRepetition::Every(interval.round_up()));
         }
 
         let zoned = text
@@ -336,7 +336,8 @@ impl JobRepetition {
             JobRepetition::Cron(cron, zone) => {
                 let from =
                     DateTime::from_timestamp_micros(instant.as_micros())?.with_timezone(zone);
-                let next = cron.find_next_occurrence(&from, false).ok()?;
+                let inclusive = false;
+                let next = cron.find_next_occurrence(&from, inclusive).ok()?;
                 Some(Timestamp(next.timestamp_micros()))
             }
         }

@@ -2,8 +2,9 @@
 //!
 //! A [`Schedule`] is a pure function of the three texts of the request (due time, period, ttl) and
 //! of the instant at which it was registered, so the owner of a reminder rebuilds it after any
-//! restart from what is stored and gets the same results. Reminders and timers differ in four
-//! points, all decided here:
+//! restart from what is stored and gets the same results. A period may begin with `Rn`, such as
+//! `R5`, which limits it to n firings. Reminders and timers differ in four points, all decided
+//! here:
 //!
 //! | | reminder | timer |
 //! |---|---|---|
@@ -12,23 +13,25 @@
 //! | `Rn` without an interval | n firings back to back | one firing |
 //! | ttl | a firing due exactly then still happens (inclusive) | it does not (exclusive) |
 //!
-//! Common rules. The next due instant is the previous *scheduled* one plus the period, never the
-//! time of delivery plus the period. So lateness does not accumulate, and instants that were missed
-//! while no owner could fire are delivered one after another, unless the reminder has chosen
-//! otherwise (`missed`). A due time in the past fires at once; the second firing is the first one
-//! after the registration on the *grid* (due time plus whole periods). Firings that would have been
-//! due before the registration are not made up for. (Otherwise `1970-01-01T00:00:00Z` with a period
-//! of a second would be a billion firings in a row.) Calendar periods are counted from the first
-//! firing, so a reminder on the 31st comes on the last day of short months and on the 31st again
-//! after them. A ttl duration counts from the due time when there is one, else from the
-//! registration. A period of zero or less without `Rn` means no repetition: Python's SDK writes a
-//! negative one as `-1h59m59s0ms0μs`, and several SDKs write "none" as zero. An interval that
-//! leaves the calendar ends the schedule.
+//! The rules for both:
+//!
+//! - The next due instant is the previous *scheduled* one plus the period, so lateness does not
+//!   accumulate. Instants that were missed while no owner could fire are delivered one after
+//!   another, unless the reminder has chosen to skip them.
+//! - A due time in the past fires at once. The second firing is the first one after the
+//!   registration on the *grid* (due time plus whole periods). Otherwise `1970-01-01T00:00:00Z`
+//!   with a period of a second would be a billion firings in a row.
+//! - Calendar periods are counted from the first firing, so a reminder on the 31st comes on the
+//!   last day of short months and on the 31st again after them.
+//! - A ttl duration counts from the due time when there is one, else from the registration.
+//! - A period of zero or less without `Rn` means no repetition: Python's SDK writes a negative one
+//!   as `-1h59m59s0ms0μs`, and several SDKs write "none" as zero.
+//! - The schedule ends if the next instant is out of the calendar's range.
 //!
 //! *Invariants.* No due instant is earlier than the one before; a repeating interval moves strictly
 //! forward; exactly n firings under `Rn` unless the ttl ends it sooner; none beyond the ttl.
 //!
-//! *Deliberately absent:* a clock, retries after failures (`reminder`), delivery (`due`, `timer`).
+//! Retries after failures are decided in the parent module.
 
 use callboard_types::{ErrorClass, Timestamp};
 use callboard_util::parse::duration::{
@@ -41,20 +44,20 @@ use super::ReminderPlan;
 /// them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The period is outside the grammar, or beyond the calendar. The variant has the beginning of
+    /// The period cannot be parsed, or is out of range. The variant has the beginning of
     /// its text.
     #[error("unsupported period format: {0}")]
     ReminderPeriod(String),
-    /// The due time is outside the grammar, or beyond the calendar.
+    /// The due time cannot be parsed, or is out of range.
     #[error("due time format not recognized")]
     ReminderDueTime,
     /// The due time begins with `Rn`.
     #[error("repeats not supported for due time")]
     ReminderDueTimeRepeats,
-    /// The ttl is outside the grammar, or beyond the calendar.
+    /// The ttl cannot be parsed, or is out of range.
     #[error("ttl format not recognized")]
     ReminderTtl,
-    /// The ttl ends before the first firing: the reminder would never fire.
+    /// The ttl expires before the first firing: the reminder would never fire.
     #[error("ttl must be greater than due time")]
     TtlBeforeDue,
     /// A reminder has neither a due time nor a period. Dapr's text calls it a job.
@@ -75,7 +78,7 @@ pub enum Error {
     /// The ttl of a timer is not valid.
     #[error("error parsing timer TTL: {0}")]
     TimerTtl(duration::Error),
-    /// The ttl of a timer is over, or ends no later than its first tick.
+    /// The ttl of a timer has expired, or expires no later than its first tick.
     #[error("timer {key} has already expired: dueTime: {due_time} TTL: {ttl}")]
     TimerExpired {
         /// Type, id and name of the timer, as Dapr joins them.
@@ -132,7 +135,7 @@ impl Schedule {
     ///
     /// # Errors
     ///
-    /// A text outside the grammar, a combination that schedules nothing, or a ttl before the first
+    /// An invalid text, a combination that schedules nothing, or a ttl before the first
     /// firing.
     pub fn reminder(
         due_time: &str,
@@ -186,7 +189,7 @@ impl Schedule {
     ///
     /// # Errors
     ///
-    /// A text outside the grammar, or a ttl that ends before the first tick.
+    /// An invalid text, or a ttl that expires before the first tick.
     pub fn timer(
         key: &str,
         due_time: &str,
@@ -374,11 +377,13 @@ pub(super) fn steps_up_to(interval: CalendarInterval, start: Timestamp, end: Tim
             .is_none_or(|at| at > end)
     };
 
-    // No interval is shorter than a microsecond, and two instants are less than 2^64 of them apart.
-    let (mut low, mut high) = (0, u64::MAX);
     if end <= start {
         return 0;
     }
+
+    // Binary search, because months differ in length. `u64::MAX` is past the end: no interval is
+    // shorter than a microsecond, and two instants are less than 2^64 of them apart.
+    let (mut low, mut high) = (0, u64::MAX);
     while high - low > 1 {
         let middle = low + (high - low) / 2;
         if is_past_end(middle) {
@@ -407,8 +412,10 @@ pub(super) fn last_on_grid(
     let last = interval
         .checked_mul(start_step + steps)
         .and_then(|span| span.after(anchor));
-    last.filter(|last| *last > from)
-        .map_or((from, 0), |last| (last, steps))
+    match last {
+        Some(last) if last > from => (last, steps),
+        Some(_) | None => (from, 0),
+    }
 }
 
 fn resolve_time(

@@ -1,13 +1,14 @@
 //! Keeps outbound calls from reaching the API of a node or the credentials endpoint of a cloud.
 //!
-//! An untrusted client may have chosen the URL of an invocation, the endpoint of an instance, or
-//! the host of a callout. The APIs trust their callers more than that client (server-side request
-//! forgery, CWE-918). Two checks prevent this:
+//! An untrusted client may have chosen the URL of an invocation, the endpoint of a registered
+//! service, or the host that an ingress policy calls. The APIs trust their callers more than that
+//! client (server-side request forgery, CWE-918). Two checks prevent this:
 //!
 //! - The client resolves the name, checks every address ([`check`]), and connects only to these
 //!   addresses.
-//! - An address does not show a proxy or a Service in front of an API. So each request has a mark
-//!   ([`mark`]), and all ports refuse it, except those that are published.
+//! - The address check cannot recognise a proxy or a Kubernetes Service in front of an API. So each
+//!   request gets a marker header ([`mark`]), which all ports of a node refuse, except the public
+//!   ones.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -31,8 +32,8 @@ const METADATA_ADDRESSES: [IpAddr; 14] = [
     IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
     IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
     IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
-    // Pods of GKE, Tencent Cloud, Scaleway and Oracle Cloud. Containers use other link-local
-    // addresses for their host.
+    // Pods of GKE, Tencent Cloud, Scaleway and Oracle Cloud. The link-local range is not blocked as
+    // a whole, because containers reach their machine through other addresses in it.
     IpAddr::V4(Ipv4Addr::new(169, 254, 169, 252)),
     IpAddr::V4(Ipv4Addr::new(169, 254, 0, 23)),
     IpAddr::V4(Ipv4Addr::new(169, 254, 42, 42)),
@@ -73,20 +74,20 @@ pub fn check(addresses: &[SocketAddr]) -> io::Result<()> {
                 .any(|listener| leads_to(*address, *listener))
     };
 
-    match addresses.iter().any(is_forbidden) {
-        true => Err(io::Error::new(
+    if addresses.iter().any(is_forbidden) {
+        return Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
             "this address may not be called",
-        )),
-        false => Ok(()),
+        ));
     }
+    Ok(())
 }
 
 /// Whether a connection to this address may end at the listener.
 fn leads_to(address: SocketAddr, listener: SocketAddr) -> bool {
     let target = address.ip().to_canonical();
     let bound = listener.ip();
-    // Linux takes 0.0.0.0 for this machine.
+    // On Linux, a connection to 0.0.0.0 reaches this machine.
     address.port() == listener.port()
         && (target == bound
             || target.is_unspecified()

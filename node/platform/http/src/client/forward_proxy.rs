@@ -77,7 +77,11 @@ impl From<ServerAddress> for ServerRoute {
 impl ServerRoute {
     /// Returns the proxy if it needs the whole URL in each request, which is the case without TLS.
     pub fn absolute_form_proxy(&self) -> Option<&ForwardProxy> {
-        self.proxy.as_deref().filter(|_| self.address.tls.is_none())
+        if self.address.tls.is_some() {
+            None
+        } else {
+            self.proxy.as_deref()
+        }
     }
 
     /// Opens a connection for requests.
@@ -119,9 +123,10 @@ impl ForwardProxy {
             format!("http://{text}")
         };
         let url: Uri = url.parse().ok()?;
-        let authority = url
-            .authority()
-            .filter(|_| url.scheme_str() == Some("http"))?;
+        if url.scheme_str() != Some("http") {
+            return None;
+        }
+        let authority = url.authority()?;
 
         let credentials = authority.as_str().rsplit_once('@').map(|(user, _)| {
             let colon = if user.contains(':') { "" } else { ":" };
@@ -133,19 +138,20 @@ impl ForwardProxy {
             value.set_sensitive(true);
         }
 
-        let host = Some(authority.host())
-            .filter(|host| !host.is_empty())?
-            .to_owned();
+        if authority.host().is_empty() {
+            return None;
+        }
         Some(Self {
-            host,
+            host: authority.host().to_owned(),
             port: authority.port_u16().unwrap_or(80),
             credentials,
         })
     }
 
-    /// Connects with the proxy, for calls of `server`.
+    /// Connects to the proxy, after checking that `server` may be called.
     async fn connect(&self, server: &ServerAddress) -> Result<TcpStream, DialError> {
-        // Only the proxy may be able to resolve the name. Then its own rules decide.
+        // If the node cannot resolve the name, the proxy may still be able to. The check is then
+        // left to the proxy's own rules.
         if let Ok(Ok(addresses)) = tokio::time::timeout(RESOLVE_TIMEOUT, server.resolve()).await {
             egress::check(&addresses).map_err(|error| DialError::Io(server.authority(), error))?;
         }
@@ -204,7 +210,7 @@ impl ForwardProxy {
 }
 
 impl ForwardProxies {
-    /// Reads the variables. The log names those that have no effect.
+    /// Reads the environment variables, and logs a warning for each invalid proxy.
     pub fn read(env: impl Fn(&str) -> Option<String>) -> Self {
         let variable = |name: &str| {
             let non_empty_var = |name: &str| {
@@ -249,15 +255,14 @@ impl ForwardProxies {
                 .iter()
                 .any(|entry| entry.matches(&host, address.port));
 
-        let proxy = if address.tls.is_some() {
-            &self.https
+        let proxy = if is_direct {
+            None
+        } else if address.tls.is_some() {
+            self.https.clone()
         } else {
-            &self.http
+            self.http.clone()
         };
-        ServerRoute {
-            proxy: proxy.clone().filter(|_| !is_direct),
-            address,
-        }
+        ServerRoute { proxy, address }
     }
 }
 
@@ -295,13 +300,10 @@ impl NoProxyEntry {
                 (ip.is_some_and(|ip| network.contains(&ip)), entry_port)
             }
             Self::Domain(name, entry_port) => {
-                let subdomain = host.strip_suffix(name.as_str()).filter(|_| ip.is_none());
-                (
-                    subdomain.is_some_and(|subdomain| {
-                        subdomain.is_empty() || subdomain.ends_with('.') || name.starts_with('.')
-                    }),
-                    entry_port,
-                )
+                let is_in_domain = host.strip_suffix(name.as_str()).is_some_and(|subdomain| {
+                    subdomain.is_empty() || subdomain.ends_with('.') || name.starts_with('.')
+                });
+                (ip.is_none() && is_in_domain, entry_port)
             }
         };
 

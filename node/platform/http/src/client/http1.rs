@@ -3,13 +3,13 @@
 //! A connection has no task of its own. The task that sends a request polls the connection, so a
 //! call needs no spawn, no channel and no wake-up of another thread. Idle connections are not
 //! polled. When one is used again, the first poll shows whether the server has closed it, before
-//! any byte of the request is written. Dropping an exchange closes its connection, so the app can
-//! notice that the caller has cancelled.
+//! any byte of the request is written. Dropping an unfinished exchange (a request and its response)
+//! closes its connection, so the app can notice that the caller has cancelled.
 //!
 //! The connection that was used last is reused first. Idle connections are closed before the server
 //! does it (after 5 s in the servers of the SDKs). A request is sent again only if no byte of it
-//! was written. At most [`PoolLimits::max_connections`] are in use at a time, and further callers wait
-//! ([`Http1Pool::with_queue`]). A new connection is opened only if none is idle.
+//! was written. At most [`PoolLimits::max_connections`] are in use at a time, and further callers
+//! wait ([`Http1Pool::with_queue`]). A new connection is opened only if none is idle.
 //!
 //! An app that shuts down closes its port, and all connections on which it has not read a request.
 //! A request may just have arrived on one of them. It counts as not sent if that can be established
@@ -158,7 +158,7 @@ impl Http1Pool {
             egress::mark(request.headers_mut());
         }
         if request.method() == Method::GET && request.body().known_length().is_none() {
-            // Otherwise hyper leaves the body out.
+            // Without this header, hyper omits the body of a `GET`.
             request
                 .headers_mut()
                 .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
@@ -244,7 +244,8 @@ impl Http1Pool {
                 let Some(mut connection) = self.take_idle() else {
                     break None;
                 };
-                if !connection.driver.drive(cx) {
+                let has_ended = connection.driver.drive(cx);
+                if !has_ended {
                     break Some(connection);
                 }
             })
@@ -272,6 +273,7 @@ impl Http1Pool {
             });
             idle.drain(..stale_count).collect()
         };
+        // Close the sockets outside the lock.
         drop(stale);
     }
 
@@ -360,12 +362,14 @@ impl Http1Pool {
     }
 }
 
-/// How long a kept-alive connection counts as warm after a response. Within this time a server
-/// closes it only if it shuts down, which may also happen just after any check.
+/// How long a kept-alive connection counts as warm after a response. A warm connection is reused
+/// without asking the kernel whether it is still open. Within this time a server closes it only if
+/// it shuts down, and no check could rule that out.
 const WARM_WINDOW: Duration = Duration::from_millis(1);
 
 /// How many bytes a connection reads ahead.
 const READ_BUFFER: usize = 64 * 1024;
+
 /// The body of a response, and the connection it arrives on.
 pub struct HttpExchange {
     incoming: Incoming,
@@ -402,7 +406,8 @@ impl HttpExchange {
     pub fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReadError>>> {
         let mut no_waker = Context::from_waker(Waker::noop());
         loop {
-            // A small body has come with the head.
+            // Poll the body before the connection, because a small body has arrived with the head.
+            // Only `drive` produces more data, so only it needs the task's waker.
             let mut frame = Pin::new(&mut self.incoming).poll_frame(&mut no_waker);
             if frame.is_pending() {
                 let ended = self
@@ -476,7 +481,8 @@ impl HttpExchange {
         let Some(mut connection) = self.connection.take() else {
             return;
         };
-        if !connection.driver.drive(cx) && connection.sender.is_ready() {
+        let has_ended = connection.driver.drive(cx);
+        if !has_ended && connection.sender.is_ready() {
             self.pool.return_idle(connection);
         }
     }

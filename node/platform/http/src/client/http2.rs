@@ -7,7 +7,7 @@
 //! had an effect. Idle connections are closed after a while, before the server closes them.
 //!
 //! Fewer calls share a connection to another node. There, data waits for apps and for slow clients,
-//! and it uses up the window that all calls of the connection share.
+//! and it uses up the flow-control window that all calls of the connection share.
 //!
 //! Sources: RFC 9113, section 5.2 (flow control) and section 8.7 (which requests the server has not
 //! processed).
@@ -41,9 +41,9 @@ use crate::{CONNECTION_WINDOW, body, tunnel_mark};
 const CALLS_PER_CONNECTION: usize = 2_048;
 /// The maximum number of connections in a pool.
 const MAX_CONNECTIONS: usize = 8;
-/// The maximum number of connections to another node. A node accepts 4,096 connections of all
-/// others together, also those of its groups. More would not help: 1,024 unread uploads use up
-/// these windows, and an app takes no more calls at a time.
+/// The maximum number of connections to another node. A node accepts 4,096 connections from all
+/// others together, including those for Raft. More would not help: it takes 1,024 unread uploads to
+/// use up the windows of these connections, and an app accepts no more calls at a time.
 const MAX_CONNECTIONS_TO_NODE: usize = 16;
 /// The weight of a call to another node: 128 such calls, or 32 with a large body,
 /// share a connection. Even if none of their data is read, half of the window is left.
@@ -69,8 +69,8 @@ pub struct Http2Pool {
     max_head_bytes: usize,
     /// How long a connection without calls is kept.
     idle_timeout: Duration,
-    /// Whether the server is another node. Only nodes are pinged, because the servers of apps may
-    /// close the connection.
+    /// Whether the server is another node. Only nodes are pinged, because an app's server may close
+    /// a connection on which it gets pings.
     to_node: bool,
     opener: OnceLock<ConnectionOpener>,
     tasks: Tasks,
@@ -81,6 +81,7 @@ pub struct Http2Pool {
 
 struct Http2Connection {
     sender: http2::SendRequest<Body>,
+    /// The sum of the weights of the calls in flight.
     total_weight: AtomicUsize,
     /// When the last call ended, or when the connection was opened.
     idle_since: Mutex<Instant>,
@@ -93,25 +94,33 @@ impl Http2Connection {
     }
 }
 
-/// Counts a call on a connection until it is dropped. The second field is the call's weight.
-struct ConnectionUse(Arc<Http2Connection>, usize);
+/// Counts a call on a connection until it is dropped.
+struct ConnectionUse {
+    connection: Arc<Http2Connection>,
+    weight: usize,
+}
 
 impl ConnectionUse {
     fn new(connection: &Arc<Http2Connection>, weight: usize) -> Self {
         connection.total_weight.fetch_add(weight, Ordering::Relaxed);
-        Self(connection.clone(), weight)
+        Self {
+            connection: connection.clone(),
+            weight,
+        }
     }
 }
 
 impl Drop for ConnectionUse {
     fn drop(&mut self) {
-        *self.0.idle_since.lock() = clock::monotonic();
-        self.0.total_weight.fetch_sub(self.1, Ordering::Release);
+        *self.connection.idle_since.lock() = clock::monotonic();
+        self.connection
+            .total_weight
+            .fetch_sub(self.weight, Ordering::Release);
     }
 }
 
 impl Http2Pool {
-    /// Creates a pool without connecting. `max_head_bytes` is the largest header list of a response in bytes.
+    /// Creates a pool without connecting. `max_head_bytes` limits the header list of a response.
     /// A connection without calls is closed after `idle_timeout`.
     ///
     /// # Errors
@@ -123,7 +132,8 @@ impl Http2Pool {
         idle_timeout: Duration,
         tasks: Tasks,
     ) -> Result<Arc<Self>, uri::InvalidUri> {
-        Self::open(address, max_head_bytes, (idle_timeout, false), tasks)
+        let to_node = false;
+        Self::open(address, max_head_bytes, idle_timeout, to_node, tasks)
     }
 
     /// Creates a pool for another node of the cluster. Its connections stay open until pings show
@@ -137,13 +147,16 @@ impl Http2Pool {
         max_head_bytes: usize,
         tasks: Tasks,
     ) -> Result<Arc<Self>, uri::InvalidUri> {
-        Self::open(address, max_head_bytes, (Duration::MAX, true), tasks)
+        let idle_timeout = Duration::MAX;
+        let to_node = true;
+        Self::open(address, max_head_bytes, idle_timeout, to_node, tasks)
     }
 
     fn open(
         address: ServerAddress,
         max_head_bytes: usize,
-        (idle_timeout, to_node): (Duration, bool),
+        idle_timeout: Duration,
+        to_node: bool,
         tasks: Tasks,
     ) -> Result<Arc<Self>, uri::InvalidUri> {
         let authority = address.authority().parse()?;
@@ -213,9 +226,9 @@ impl Http2Pool {
                 true => ConnectionUse::new(&self.connect().await?, weight),
                 false => self.acquire_connection(weight).await?,
             };
-            let mut sender = connection_use.0.sender.clone();
+            let mut sender = connection_use.connection.sender.clone();
             if let Err(error) = sender.ready().await {
-                self.forget(&connection_use.0);
+                self.forget(&connection_use.connection);
                 tracing::trace!(%error, "an HTTP/2 connection to the app has ended");
                 continue;
             }
@@ -232,7 +245,7 @@ impl Http2Pool {
                 }
                 Err(mut failed) => match failed.take_message() {
                     Some(unsent) => {
-                        self.forget(&connection_use.0);
+                        self.forget(&connection_use.connection);
                         request = unsent;
                     }
                     None => {
@@ -405,8 +418,8 @@ impl Http2Pool {
     }
 }
 
-/// Returns the request, and a cell that gets the reason if its body fails. hyper then resets the
-/// stream and reports only the reset. A body in memory cannot fail.
+/// Returns the request, and a cell that gets the reason if its body fails. hyper itself reports
+/// only that it has reset the stream. A body in memory cannot fail, and gets no cell.
 fn capture_body_error(request: Request<Body>) -> (Request<Body>, Option<Arc<OnceLock<String>>>) {
     if request.body().as_full().is_some() {
         return (request, None);
@@ -438,7 +451,7 @@ impl http_body::Body for ErrorCapturingBody {
     ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
         let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(cx));
         if let Some(Err(error)) = &frame {
-            // Only the first one counts.
+            // Only the first error counts.
             let _ = self.failure.set(error.to_string());
         }
         Poll::Ready(frame)

@@ -176,7 +176,8 @@ pub fn describe(error: &hyper::Error) -> String {
     let mut text = error.to_string();
     let mut source = std::error::Error::source(error);
     while let Some(inner) = source {
-        // This is how another node says that a body which it passes on has ended early.
+        // Another node resets the stream with `INTERNAL_ERROR` if a body that it forwards ends
+        // early.
         let is_truncation = |error: &h2::Error| {
             error.is_reset() && error.reason() == Some(h2::Reason::INTERNAL_ERROR)
         };
@@ -220,7 +221,8 @@ pub struct ByteMeter {
     read: AtomicU64,
     is_reset: AtomicBool,
     /// While it is true, reads without data ask the kernel whether the other side has closed the
-    /// connection. The runtime notices that a little later, especially on a busy machine.
+    /// connection. The async runtime would notice that only a little later, especially on a busy
+    /// machine.
     checks_eof: AtomicBool,
 }
 
@@ -271,6 +273,7 @@ impl AsyncRead for ClientStream {
         let has_ended = read.is_pending()
             && self.meter.checks_eof.load(Ordering::Relaxed)
             && self.tcp().has_ended();
+        // A successful read without data signals the end of the stream.
         if has_ended { Poll::Ready(Ok(())) } else { read }
     }
 }
@@ -341,7 +344,10 @@ impl ClientStream {
     fn tcp(&self) -> &TcpStream {
         match &self.io {
             ClientIo::Tcp(tcp) => tcp,
-            ClientIo::Tls(tls) => tls.get_ref().0,
+            ClientIo::Tls(tls) => {
+                let (tcp, _session) = tls.get_ref();
+                tcp
+            }
         }
     }
 

@@ -17,7 +17,7 @@ use super::verifier::{ServerVerifier, TrustedCertificates};
 /// The TLS settings of an external endpoint, as PEM text.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct ClientTls {
-    /// The only authorities, or certificates of servers, to trust. `None`: those of the machine.
+    /// The only CA or server certificates to trust. `None`: those of the machine.
     pub root_ca: Option<String>,
     /// The client certificate, followed by the intermediate ones. It needs `private_key`.
     pub certificate: Option<String>,
@@ -34,7 +34,7 @@ pub enum Error {
     /// Only one of the client certificate and its key is given.
     #[error("a client certificate needs both certificate and privateKey")]
     Incomplete,
-    /// A certificate is malformed, or the key does not fit it.
+    /// A certificate is malformed, or the key does not match it.
     #[error("{0}")]
     Rustls(#[from] RustlsError),
 }
@@ -88,13 +88,13 @@ pub fn public_http2() -> Arc<ClientConfig> {
 ///
 /// # Errors
 ///
-/// A text is not PEM, the certificate or its key is missing, or the two do not fit together.
+/// A text is not PEM, the certificate or its key is missing, or the two do not match.
 pub fn endpoint(tls: &ClientTls) -> Result<Arc<ClientConfig>, Error> {
     endpoint_without_suites(tls, &[])
 }
 
 /// Builds a configuration like [`endpoint`] that does not offer the cipher suites with these
-/// numbers, nor a version that has no other suite.
+/// numbers, nor a TLS version that is then left without a suite.
 ///
 /// # Errors
 ///

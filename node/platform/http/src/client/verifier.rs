@@ -1,8 +1,9 @@
 //! Decides whether the certificate of a server is trusted.
 //!
-//! A trust store may have authorities, and certificates of servers. The library knows only the
-//! first kind, and refuses the output of `openssl req -x509`: such a certificate calls itself an
-//! authority, and often has only a common name.
+//! A trust store may contain certificate authorities, and also the certificates of single servers.
+//! The verifier of rustls supports only the first kind, and refuses the self-signed output of
+//! `openssl req -x509`: such a certificate calls itself an authority, and often has only a common
+//! name. This verifier accepts it if it is listed in the store.
 
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
@@ -41,10 +42,9 @@ pub(super) enum ServerVerifier {
 impl TrustedCertificates {
     pub fn new(listed: Vec<CertificateDer<'static>>) -> Result<Self, Error> {
         let mut authorities = RootCertStore::empty();
-        listed
-            .iter()
-            .filter(may_sign)
-            .try_for_each(|certificate| authorities.add(certificate.clone()))?;
+        for certificate in listed.iter().filter(may_sign) {
+            authorities.add(certificate.clone())?;
+        }
         Ok(Self {
             authorities,
             listed,
@@ -77,8 +77,8 @@ impl TrustedCertificates {
     ) -> Result<(), Error> {
         let parsed = ParsedCertificate::try_from(certificate)?;
         let is_listed = self.listed.contains(certificate);
-        // The library checks the dates first, so a certificate that lacks only an issuer is valid
-        // at this time.
+        // rustls checks the dates first, so ignoring a missing issuer below cannot let an expired
+        // certificate pass.
         let chain_result = verify_server_cert_signed_by_trust_anchor(
             &parsed,
             &self.authorities,
@@ -116,8 +116,9 @@ fn may_sign(certificate: &&CertificateDer<'_>) -> bool {
     let mut extensions = (0..certificate.len())
         .filter_map(|offset| certificate[offset..].strip_prefix(&BASIC_CONSTRAINTS));
     !extensions.any(|extension| {
-        // The flag `critical` may come first. The value is a sequence that is empty, or begins with
-        // FALSE.
+        // The DER tags are 0x01 for a boolean, 0x04 for the octet string around the value, and 0x30
+        // for a sequence. The flag `critical` may come first. The value is a sequence that is
+        // empty, or begins with FALSE.
         let ([0x01, 0x01, _, value @ ..] | value) = extension;
         matches!(
             value,

@@ -1,6 +1,9 @@
 //! Framing of messages on a gRPC stream. Each message has a prefix: a one-byte compression flag and
 //! a four-byte length.
 //!
+//! A message can grow a lot when it is decoded. So the fields of a large one are counted first, and
+//! charged to the *body memory*, the node's limit for all bodies that it holds.
+//!
 //! Source: "gRPC over HTTP2", the rule `Length-Prefixed-Message`.
 
 use std::time::Duration;
@@ -90,8 +93,9 @@ impl From<Error> for GrpcStatus {
 pub fn encode(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(PREFIX_LEN + length);
+    // The flag: not compressed.
     frame.put_u8(0);
-    // Larger messages are refused earlier.
+    // A message whose length does not fit into four bytes has been refused earlier.
     frame.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
     // Encoding into a growing buffer cannot fail.
     let _ = message.encode(&mut frame);
@@ -113,8 +117,8 @@ pub fn decode<M: Name + Default>(message: Bytes) -> Result<(M, Option<HeldMemory
     Ok((M::decode(message)?, memory))
 }
 
-/// Decodes a message like [`decode`], but offloads a large one to `pool`, where it counts against
-/// the share of `user`.
+/// Decodes a message like [`decode`], but offloads a large one to `pool`, whose threads are shared
+/// fairly among the callers with different names in `user`.
 ///
 /// # Errors
 ///
@@ -127,7 +131,9 @@ pub async fn decode_in_pool<M: Name + Default + 'static>(
     if message.len() <= LARGE_BODY {
         decode(message)
     } else {
-        pool.run(user, 0, move |_| decode(message)).await?
+        let steps = 0;
+        pool.run(user, steps, move |_budget| decode(message))
+            .await?
     }
 }
 
@@ -205,7 +211,8 @@ impl GrpcMessages {
                     // long as the stream lasts.
                     self.buffer = BytesMut::from(&self.buffer[..]);
                 }
-                return Ok(Some(decode_in_pool(pool, user, message).await?.0));
+                let (decoded, _memory) = decode_in_pool(pool, user, message).await?;
+                return Ok(Some(decoded));
             }
 
             match self.body.next_chunk().await? {
@@ -272,12 +279,11 @@ async fn read_single_message(body: &mut Body, limit: u64) -> Result<Bytes, Error
                     Some(_) => return Err(Error::TrailingData),
                     None => {}
                 }
-                buffer.extend_from_slice(
-                    &body
-                        .next_chunk_paced(&mut pace)
-                        .await?
-                        .ok_or(Error::Truncated)?,
-                );
+                let chunk = body
+                    .next_chunk_paced(&mut pace)
+                    .await?
+                    .ok_or(Error::Truncated)?;
+                buffer.extend_from_slice(&chunk);
             }
         }
     };

@@ -1,4 +1,4 @@
-//! Converts HTTP headers into gRPC metadata. Pure code.
+//! Converts HTTP headers into gRPC metadata, for calls between an HTTP peer and a gRPC peer.
 //!
 //! Most headers stay unchanged. Those with a meaning in HTTP itself are renamed to `dapr-<name>`,
 //! because they would otherwise apply to the gRPC call. The trace is also sent in its binary form.
@@ -28,7 +28,10 @@ pub fn timeout(metadata: &HeaderMap) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let is_number =
         (1..=8).contains(&digits.len()) && digits.bytes().all(|digit| digit.is_ascii_digit());
-    let number: u64 = digits.parse().ok().filter(|_| is_number)?;
+    if !is_number {
+        return None;
+    }
+    let number: u64 = digits.parse().ok()?;
 
     match unit {
         "H" => Some(Duration::from_secs(number * 3_600)),

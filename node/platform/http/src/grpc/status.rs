@@ -190,28 +190,23 @@ impl GrpcStatus {
 
 /// Converts a detail to JSON. An `ErrorInfo` is decoded, and any other message is given in base64.
 fn detail_to_json(any: &Any) -> serde_json::Value {
-    let info = any
-        .type_url
-        .ends_with("/google.rpc.ErrorInfo")
-        .then(|| rpc::ErrorInfo::decode(&any.value[..]));
-    match info {
-        Some(Ok(info)) => {
-            let metadata: serde_json::Map<_, _> = info
-                .metadata
-                .into_iter()
-                .map(|(k, v)| (k, v.into()))
-                .collect();
-            serde_json::json!({
-                "@type": any.type_url,
-                "reason": info.reason,
-                "domain": info.domain,
-                "metadata": metadata
-            })
-        }
-        Some(Err(_)) | None => {
-            let value = GeneralPurpose::new(&ALPHABET, NO_PAD).encode(&any.value);
-            serde_json::json!({ "@type": any.type_url, "value": value })
-        }
+    if any.type_url.ends_with("/google.rpc.ErrorInfo")
+        && let Ok(info) = rpc::ErrorInfo::decode(&any.value[..])
+    {
+        let metadata: serde_json::Map<_, _> = info
+            .metadata
+            .into_iter()
+            .map(|(k, v)| (k, v.into()))
+            .collect();
+        serde_json::json!({
+            "@type": any.type_url,
+            "reason": info.reason,
+            "domain": info.domain,
+            "metadata": metadata
+        })
+    } else {
+        let value = GeneralPurpose::new(&ALPHABET, NO_PAD).encode(&any.value);
+        serde_json::json!({ "@type": any.type_url, "value": value })
     }
 }
 

@@ -1,4 +1,6 @@
-//! Counts the requests of a connection, and decides when it is idle or stuck.
+//! Counts the requests of a connection, and decides when it is idle or stuck. The connection's task
+//! enforces its timeouts with this. A full port reads it to choose connections to *evict*, that is,
+//! to close in favour of a new client.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -20,8 +22,8 @@ pub struct ConnectionActivity {
     idle_since: AtomicU64,
     /// When the client stopped reading, or 0 if it is reading.
     unread_since: AtomicU64,
-    /// Whether the client would mistake a normal close for the end of a response that is still
-    /// incomplete.
+    /// Whether the connection must be reset if it is dropped now. The client would mistake a normal
+    /// close for the end of a response that is still incomplete.
     needs_reset: AtomicBool,
     /// When the connection was accepted.
     pub opened: Instant,
@@ -41,7 +43,7 @@ struct ConnectionEviction {
 /// The state of a connection, which determines the cost of evicting it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConnectionState {
-    /// No complete request head has arrived since this instant.
+    /// The connection has had no request in flight since this instant.
     Idle(Instant),
     /// A response has been waiting for the client since this instant.
     Unread(Instant),
@@ -116,17 +118,18 @@ impl ConnectionActivity {
     pub async fn evicted(&self) {
         let ConnectionEviction {
             if_idle,
-            forced: at_once,
+            forced,
             task,
             exempt: _,
         } = &self.eviction;
 
         std::future::poll_fn(|cx| {
             task.register(cx.waker());
+            // Consume the signal. The load avoids a write in the common case that there is none.
             let close_requested =
                 if_idle.load(Ordering::Acquire) && if_idle.swap(false, Ordering::AcqRel);
             let should_close = close_requested && matches!(self.state(), ConnectionState::Idle(_));
-            if should_close || at_once.load(Ordering::Acquire) {
+            if should_close || forced.load(Ordering::Acquire) {
                 Poll::Ready(())
             } else {
                 Poll::Pending

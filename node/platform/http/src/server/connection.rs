@@ -1,5 +1,8 @@
 //! Serves one connection: recognises its protocol, passes its requests to the handler, and closes
 //! it.
+//!
+//! A *published* handler serves untrusted clients, and gets stricter limits. A connection is
+//! *evicted* when its port is full and needs the slot for a new client (see `table`).
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -73,9 +76,8 @@ pub(super) async fn run(
     let served = async {
         let opened = async {
             let transport = poll_fn(|cx| stream.inner.poll_transport(cx)).await;
-            detect_protocol(&shared, stream)
-                .await
-                .map(|(is_http2, stream)| (transport, is_http2, stream))
+            let (is_http2, stream) = detect_protocol(&shared, stream).await?;
+            io::Result::Ok((transport, is_http2, stream))
         };
         let (transport, is_http2, stream) = tokio::select! {
             biased;
@@ -107,7 +109,8 @@ pub(super) async fn run(
 }
 
 /// Polls `event` only when it has woken the task. Each request wakes the task several times, and a
-/// poll of a token or a timer takes a lock.
+/// poll of a token or a timer takes a lock. `FuturesUnordered` avoids those polls by giving `event`
+/// its own waker.
 async fn poll_when_woken<T>(event: impl Future<Output = T>) -> T {
     let mut events = FuturesUnordered::from_iter([event]);
     events.select_next_some().await
@@ -153,7 +156,8 @@ async fn serve_http1(
     mut stream: WatchedStream,
     handler: ErasedHandler,
 ) -> Result<(), BoxError> {
-    // A port for untrusted clients stays strict.
+    // Trusted clients may send the unescaped bytes in a URL that Dapr accepts. A port for untrusted
+    // clients keeps hyper's strict parsing.
     if !handler.is_published {
         stream.escape_targets();
     }
@@ -196,8 +200,8 @@ async fn serve_http1(
                 let ends_with_connection = request.version() == Version::HTTP_10;
                 let response = handler.handle(request).await;
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                    // Another task takes the socket. Websockets have limits of their own, below
-                    // that of the port.
+                    // Another task takes over the socket. It need not be evictable, because
+                    // websockets have their own limit, which is below that of the port.
                     in_flight.connection().exempt_from_eviction();
                 }
 
@@ -244,21 +248,25 @@ pub(super) async fn serve_http2(
             let in_flight = activity.on_request();
             let handler = handler.clone();
 
-            // A refused request is dropped here, and does not wait for its task.
+            // Decide before the future runs, so that a refused request is freed at once.
             let slot = reserved
                 .try_acquire()
                 .or_else(|| shared.streams.try_acquire());
             let memory = HeldMemory::for_head(request.headers().len(), head_size(&request));
-            let admitted = slot.zip(memory).map(|guards| {
-                let head =
-                    refuse_head(&handler, &request, shared.limits.head).map_or(Ok(request), Err);
-                (guards, head)
-            });
+            let admitted = if let (Some(slot), Some(memory)) = (slot, memory) {
+                let checked = match refuse_head(&handler, &request, shared.limits.head) {
+                    None => Ok(request),
+                    Some(refusal) => Err(refusal),
+                };
+                Some((slot, memory, checked))
+            } else {
+                None
+            };
 
             async move {
                 // This code says that the request had no effect (RFC 9113, 8.7).
-                let ((slot, _memory), head) = admitted.ok_or(h2::Reason::REFUSED_STREAM)?;
-                let response = match head {
+                let (slot, _memory, checked) = admitted.ok_or(h2::Reason::REFUSED_STREAM)?;
+                let response = match checked {
                     Ok(request) => handler.handle(request).await,
                     Err(refusal) => refusal,
                 };

@@ -19,8 +19,8 @@ pub type ResponseFuture<'a> = BoxFuture<'a, Response<ServedResponse>>;
 
 /// Handles requests. It is cloned for each connection, so it should be cheap to clone.
 pub trait RequestHandler: Clone + Send + Sync + 'static {
-    /// Whether the handler is meant for untrusted clients. All others refuse the calls that a node
-    /// sends for its callers: see [`egress`](crate::client::egress).
+    /// Whether the handler is meant for untrusted clients. All others refuse a node's outbound
+    /// calls, which prevents server-side request forgery: see [`egress`](crate::client::egress).
     const IS_PUBLISHED: bool = false;
 
     /// Handles one request. The server drops the future if the client disconnects.
@@ -91,7 +91,7 @@ impl<H: RequestHandler> DynHandler for H {
     }
 }
 
-/// The body of a response, and the count that it holds until its end.
+/// The body of a response, and the slot that it holds until its end.
 #[derive(Debug)]
 pub struct ServedResponse {
     /// The body that is sent to the client.

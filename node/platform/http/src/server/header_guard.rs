@@ -17,8 +17,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The first bytes of an HTTP/2 connection.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// The maximum number of fields in a block. A larger block ends its connection. A proxy can give a
-/// message 1,000 headers, and nodes add some.
+/// The maximum number of fields in a block. A larger block ends its connection. An API proxy of the
+/// ingress can give a message 1,000 headers, and nodes add some.
 const MAX_FIELDS: usize = 1_200;
 /// The number of fields after which the connection yields to other tasks. The library decodes all
 /// that it can read before it hands out the first request.
@@ -55,6 +55,18 @@ impl<S> HeaderGuard<S> {
             unfinished: None,
         }
     }
+
+    /// Scans bytes that have just arrived, and reserves the memory of the unfinished block.
+    fn scan_and_reserve(&mut self, input: &[u8]) -> io::Result<()> {
+        self.frames.scan(input)?;
+
+        let BlockScanner { fields, bytes, .. } = self.frames.block;
+        // Release the old reservation first, so that the block does not count twice.
+        drop(self.unfinished.take());
+        self.unfinished =
+            Some(HeldMemory::for_head(fields, bytes).ok_or(io::ErrorKind::OutOfMemory)?);
+        Ok(())
+    }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for HeaderGuard<S> {
@@ -72,16 +84,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for HeaderGuard<S> {
         let filled_before = buf.filled().len();
         ready!(Pin::new(&mut self.inner).poll_read(cx, buf))?;
 
-        let result = self
-            .frames
-            .scan(&buf.filled()[filled_before..])
-            .and_then(|()| {
-                let BlockScanner { fields, bytes, .. } = self.frames.block;
-                drop(self.unfinished.take());
-                self.unfinished =
-                    Some(HeldMemory::for_head(fields, bytes).ok_or(io::ErrorKind::OutOfMemory)?);
-                Ok(())
-            });
+        let result = self.scan_and_reserve(&buf.filled()[filled_before..]);
+        // A failed read must not return any bytes.
         Poll::Ready(result.inspect_err(|_| buf.set_filled(filled_before)))
     }
 }
@@ -139,12 +143,14 @@ impl FrameScanner {
             self.block
                 .scan(take_up_to(&mut input, &mut self.fragment_remaining))?;
             take_up_to(&mut input, &mut self.skip_after);
-            if self.skip_before + self.fragment_remaining + self.skip_after == 0
-                && std::mem::take(&mut self.ends_block)
-            {
+            let is_frame_complete =
+                self.skip_before + self.fragment_remaining + self.skip_after == 0;
+            if is_frame_complete && self.ends_block {
+                self.ends_block = false;
                 self.fields_since_yield += std::mem::take(&mut self.block).fields;
             }
 
+            // After a complete head, one more byte may be missing: the length of the padding.
             let mut missing = FRAME_HEAD.saturating_sub(self.head_length).max(1);
             let part = take_up_to(&mut input, &mut missing);
             if part.is_empty() {
@@ -161,7 +167,8 @@ impl FrameScanner {
     fn on_head(&mut self) -> io::Result<()> {
         let [high, middle, low, kind, flags, .., padding] = self.head;
         let has_flag = |flag: u8| kind == HEADERS && flags & flag != 0;
-        if self.head_length < FRAME_HEAD + usize::from(has_flag(PADDED)) {
+        let pad_length_bytes = usize::from(has_flag(PADDED));
+        if self.head_length < FRAME_HEAD + pad_length_bytes {
             return Ok(());
         }
 
@@ -170,7 +177,8 @@ impl FrameScanner {
         match kind {
             HEADERS | CONTINUATION => {
                 if kind == HEADERS {
-                    // The library drops a malformed block before its end.
+                    // Start a new block even if the last one has not ended, because the library
+                    // drops a malformed block before its end.
                     self.fields_since_yield += std::mem::take(&mut self.block).fields;
                 }
                 self.skip_before = if has_flag(PRIORITY) {
@@ -183,7 +191,7 @@ impl FrameScanner {
                 } else {
                     0
                 };
-                let overhead = usize::from(has_flag(PADDED)) + self.skip_before + self.skip_after;
+                let overhead = pad_length_bytes + self.skip_before + self.skip_after;
                 self.fragment_remaining = length
                     .checked_sub(overhead)
                     .ok_or(io::ErrorKind::InvalidData)?;
@@ -213,13 +221,13 @@ struct BlockScanner {
 /// The meaning of the next byte outside of a string.
 #[derive(Default, Clone, Copy)]
 enum HpackByte {
+    /// The first byte of a field, or of a string's length.
     #[default]
     First,
+    /// A continuation byte of a field's table index.
     RestOfIndex,
-    RestOfLength {
-        sum: usize,
-        weight: usize,
-    },
+    /// A continuation byte of a string's length. Its low seven bits, times `weight`, add to `sum`.
+    RestOfLength { sum: usize, weight: usize },
 }
 
 impl BlockScanner {
@@ -277,11 +285,11 @@ impl BlockScanner {
 
         let index = byte & index_mask;
         self.fields += 1;
-        // With the index 0, the name is a string, too.
-        self.pending_strings = if is_literal {
-            1 + u8::from(index == 0)
-        } else {
-            0
+        self.pending_strings = match (is_literal, index) {
+            (false, _) => 0,
+            // With the index 0, both the name and the value are strings.
+            (true, 0) => 2,
+            (true, _) => 1,
         };
 
         if index == index_mask {

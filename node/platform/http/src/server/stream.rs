@@ -67,7 +67,7 @@ impl AcceptConnections for TcpListener {
 impl AcceptConnections for UnixListener {
     type Stream = UnixStream;
 
-    /// Clients of a Unix socket are on this machine.
+    /// Reports the loopback address, because the clients of a Unix socket are on this machine.
     async fn next(&self) -> io::Result<(UnixStream, SocketAddr)> {
         self.accept()
             .await

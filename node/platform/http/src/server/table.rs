@@ -1,4 +1,5 @@
-//! Tracks the open connections of a port, and chooses which to evict when the port is full.
+//! Tracks the open connections of a port, and chooses which to evict when the port is full. Without
+//! eviction, one client could lock out all others by holding connections open.
 //!
 //! While there is capacity, every client gets a connection, however many it has. When the port is
 //! full:
@@ -33,11 +34,12 @@ use tokio::sync::futures::Notified;
 
 use super::activity::{ConnectionActivity, ConnectionState};
 
-/// How long a new connection is safe from eviction. In a burst of legitimate clients, the requests
-/// have arrived but the node has not read them yet.
+/// How long a new connection is safe from eviction. In a burst of legitimate clients, connections
+/// look idle although their requests have arrived, because the node has not read them yet.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(50);
 /// The idle time after which a connection is evicted first, regardless of its client.
 const LONG_IDLE: Duration = Duration::from_secs(1);
+/// How long a client must have left a response unread before its connection may be cut.
 const LONG_UNREAD: Duration = Duration::from_secs(5);
 /// The inverse of the fraction of connections that is evicted at a time. Batching keeps a flood
 /// from costing one search per connection.
@@ -174,8 +176,8 @@ impl ConnectionTable {
         if count >= self.share && (free <= RESERVED_SLOTS || count >= MAX_CONNECTIONS) {
             return Err(SlotShortage::Full);
         }
-        // Websockets cannot be taken back. They have their own limit, and the port gets its share
-        // beside them.
+        // If no borrower can evict anything, because it has only websockets, this port still gets
+        // its share. That exceeds the group's capacity, but websockets have their own limit.
         if free == 0
             && let Some((borrower, plan)) = choose_borrower(tables())
         {
@@ -220,11 +222,16 @@ impl ConnectionTable {
                 .map(|(_, activity)| activity.clone())
         };
         match plan {
-            EvictionPlan::Close(ids) => ids
-                .into_iter()
-                .filter_map(connection)
-                .for_each(|idle| idle.close_if_idle()),
-            EvictionPlan::Cut(id) => connection(id).into_iter().for_each(|busy| busy.cut()),
+            EvictionPlan::Close(ids) => {
+                for idle in ids.into_iter().filter_map(connection) {
+                    idle.close_if_idle();
+                }
+            }
+            EvictionPlan::Cut(id) => {
+                if let Some(busy) = connection(id) {
+                    busy.cut();
+                }
+            }
             EvictionPlan::Wait | EvictionPlan::Refuse => {}
         }
 
@@ -326,8 +333,8 @@ fn plan_eviction(
     } in open
     {
         match state {
-            // A request has just ended. The client may be sending the next one, and could not know
-            // its outcome if the connection closed.
+            // A request has just ended, so count the connection as busy. The client may be sending
+            // the next one, and could not know its outcome if the connection closed.
             ConnectionState::Idle(since)
                 if since > opened && now.saturating_since(since) < FIRST_REQUEST_GRACE =>
             {
@@ -367,6 +374,8 @@ fn plan_eviction(
         return EvictionPlan::Close(std::iter::once(first.id).chain(batch).collect());
     }
 
+    // A client loses a busy connection only if it has more than `SHARE` times as many as the
+    // newcomer would have.
     let may_keep = newcomer.map_or(0, |newcomer| USER_SHARE_FACTOR * (count(newcomer) + 1));
     // The newest connection of the largest client: it has done the least work.
     let largest = busy

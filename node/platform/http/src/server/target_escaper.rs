@@ -1,4 +1,4 @@
-//! Escapes the targets of HTTP/1.1 requests before hyper reads them. Pure code.
+//! Escapes the targets (path and query) of HTTP/1.1 requests before hyper reads them.
 //!
 //! Dapr's server accepts `GET /m?q={"a":1}`. hyper responds with 400, and has no setting for that.
 //!
@@ -103,7 +103,8 @@ impl TargetEscaper {
     /// Takes a line or a piece of one, and returns its replacement.
     fn take_line(&mut self, piece: &[u8]) -> Option<Vec<u8>> {
         let is_request_line = self.expected == ExpectedInput::RequestLine;
-        // hyper must see a different protocol at once, to refuse it.
+        // Binary data is not held back: it is a different protocol, which hyper must see at once in
+        // order to refuse it.
         let is_text = || {
             piece
                 .iter()
@@ -111,6 +112,7 @@ impl TargetEscaper {
         };
         if !piece.ends_with(b"\n") && self.partial.len() + piece.len() <= MAX_LINE && is_text() {
             self.partial.extend_from_slice(piece);
+            // Hold back an incomplete request line by replacing it with nothing.
             return is_request_line.then(Vec::new);
         }
 
@@ -166,15 +168,17 @@ impl ExpectedInput {
         let declared = if name.eq_ignore_ascii_case(b"content-length") {
             DeclaredBody::Length(parse_digits(value, 10)?)
         } else if name.eq_ignore_ascii_case(b"transfer-encoding") {
-            value
-                .eq_ignore_ascii_case(b"chunked")
-                .then_some(DeclaredBody::Chunked)?
+            if !value.eq_ignore_ascii_case(b"chunked") {
+                return None;
+            }
+            DeclaredBody::Chunked
         } else if name.eq_ignore_ascii_case(b"upgrade") || name.trim_ascii().len() != name.len() {
             return None;
         } else {
             return Some(Self::Header(body));
         };
 
+        // A second header that declares the body makes the framing ambiguous.
         body.is_none().then_some(Self::Header(Some(declared)))
     }
 }

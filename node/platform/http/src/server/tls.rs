@@ -146,8 +146,9 @@ impl AcceptConnections for OptionalTlsListener {
     type Stream = TlsConnection;
 
     async fn next(&self) -> io::Result<(TlsConnection, SocketAddr)> {
-        let (stream, client) = self.0.listener.next().await?;
-        let detected = TlsConnection::detect(stream, client.ip(), self.0.acceptor.clone());
+        let Self(TlsListener { listener, acceptor }) = self;
+        let (stream, client) = listener.next().await?;
+        let detected = TlsConnection::detect(stream, client.ip(), acceptor.clone());
         Ok((TlsConnection::Detecting(Box::pin(detected)), client))
     }
 }

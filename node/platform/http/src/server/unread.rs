@@ -18,8 +18,8 @@ tokio::task_local! {
     static CURRENT_RESPONSE: Arc<WaitingResponse>;
 }
 
-/// The time since which a part of a response has been waiting for its client. It is `None` while
-/// the client waits for the next part.
+/// The time since which a frame of a response has been waiting for its client to read it. It is
+/// `None` while the client is the one that waits.
 #[derive(Debug, Default)]
 pub struct WaitingResponse(Mutex<Option<Instant>>);
 
@@ -29,13 +29,13 @@ impl WaitingResponse {
         CURRENT_RESPONSE.try_with(Arc::clone).ok()
     }
 
-    /// Records whether the connection has received the next part. It polls for one only after it
-    /// has sent the previous part.
+    /// Records a poll of the response's body. hyper polls only after it has sent the previous
+    /// frame, so the wait starts anew if there is a frame, and otherwise stops.
     pub fn on_body_polled(&self, has_frame: bool) {
         *self.0.lock() = has_frame.then(clock::runtime);
     }
 
-    /// Resolves when a part has waited for `limit`.
+    /// Resolves when a frame has waited for `limit`.
     async fn timed_out(&self, limit: Duration) {
         loop {
             let now = clock::runtime();

@@ -6,8 +6,8 @@
 //! then the rest of the client's data. The client's SETTINGS frame comes first and only once, so
 //! that it applies to the response and is acknowledged once.
 //!
-//! If the offer is malformed, or the body is larger than the first window, the request is served
-//! in HTTP/1.1. RFC 7540, 3.2 allows a server to ignore the offer.
+//! If the offer is malformed, or the body is larger than the initial flow-control window, the
+//! request is served in HTTP/1.1. RFC 7540, 3.2 allows a server to ignore the offer.
 //!
 //! The frames follow RFC 9113, section 4.1, and the header block RFC 7541, sections 5.1 and 6.2.2.
 
@@ -43,6 +43,10 @@ const INITIAL_WINDOW: u64 = 65_535;
 pub const MAX_FRAME_SIZE: usize = 16_384;
 /// The length of a frame's header in bytes.
 pub const FRAME_HEAD: usize = 9;
+/// The length of one entry of a SETTINGS frame in bytes.
+const SETTING_BYTES: usize = 6;
+/// The stream on which the upgrade request continues.
+const UPGRADE_STREAM_ID: u32 = 1;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -88,13 +92,13 @@ pub fn offers_h2c(headers: &HeaderMap) -> bool {
     has_token(&UPGRADE, "h2c")
         && has_token(&CONNECTION, "upgrade")
         && has_token(&CONNECTION, "http2-settings")
-        && decoded.is_ok_and(|settings| settings.len() % 6 == 0)
+        && decoded.is_ok_and(|settings| settings.len() % SETTING_BYTES == 0)
 }
 
 /// Responds with 101, and serves the connection in HTTP/2 from then on. The connection keeps its
 /// slot in the server's table.
 ///
-/// Gives the request back if the connection cannot be counted.
+/// Gives the request back to be served in HTTP/1.1 if the counter of connections is at its limit.
 pub(super) async fn begin(
     shared: &Arc<ServerShared>,
     mut request: Request<Incoming>,
@@ -126,10 +130,12 @@ pub(super) async fn begin(
             let shared = upgraded_shared;
             let served = async {
                 let upgraded = tokio::time::timeout(shared.limits.head_timeout, upgraded).await??;
+                // The HTTP/1.1 stream inside `upgraded` still holds the slot.
+                let slot = None;
                 let replay = WatchedStream::new(
                     Box::new(UpgradeReplay::new(TokioIo::new(upgraded), frames)),
                     activity.clone(),
-                    None,
+                    slot,
                 );
                 let (_is_http2, stream) = tokio::time::timeout(
                     shared.limits.head_timeout,
@@ -200,7 +206,7 @@ fn put_frame(frames: &mut BytesMut, kind: u8, flags: u8, payload: &[u8]) {
     frames.put_uint(payload.len() as u64, 3);
     frames.put_u8(kind);
     frames.put_u8(flags);
-    frames.put_u32(1);
+    frames.put_u32(UPGRADE_STREAM_ID);
     frames.put_slice(payload);
 }
 
@@ -233,6 +239,7 @@ fn header_block(head: &http::request::Parts) -> BytesMut {
 }
 
 fn put_literal(block: &mut BytesMut, name: &[u8], value: &[u8]) {
+    // 0 begins a literal field with a new name, without indexing.
     block.put_u8(0);
     for text in [name, value] {
         put_length(block, text.len());
@@ -303,11 +310,13 @@ pub fn opening_length(gathered: &[u8]) -> io::Result<Option<usize>> {
         return Err(malformed());
     }
 
-    let Some(frame) = gathered.get(PREFACE.len()..PREFACE.len() + FRAME_HEAD) else {
+    let Some(&[high, middle, low, kind, flags, ..]) =
+        gathered.get(PREFACE.len()..PREFACE.len() + FRAME_HEAD)
+    else {
         return Ok(None);
     };
-    let length = usize::from(frame[0]) << 16 | usize::from(frame[1]) << 8 | usize::from(frame[2]);
-    if frame[3] != SETTINGS || frame[4] != 0 || length > MAX_FRAME_SIZE {
+    let length = u32::from_be_bytes([0, high, middle, low]) as usize;
+    if kind != SETTINGS || flags != 0 || length > MAX_FRAME_SIZE {
         return Err(malformed());
     }
 

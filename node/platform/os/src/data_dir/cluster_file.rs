@@ -1,4 +1,5 @@
-//! The file that records which cluster a data directory belongs to.
+//! The file that records which cluster a data directory belongs to, so that a node with the wrong
+//! `--cluster` gets a clear error before it opens the store.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -38,7 +39,8 @@ pub(super) fn verify_cluster(path: &Path, cluster: &str) -> Result<Option<String
             wanted: cluster.to_owned(),
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        // The store knows its cluster, too. This file is only for a better error message.
+        // A damaged file can simply be rewritten, because the store also checks its cluster. This
+        // file only gives a better error message.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             tracing::warn!(
                 file = %file.display(),

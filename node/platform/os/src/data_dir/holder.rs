@@ -1,4 +1,6 @@
-//! The text in a data directory's lock file: which process holds the lock, and whether it drains.
+//! The text in a data directory's lock file: which process holds the lock, and whether it is
+//! draining (shutting down). The next process quotes it in its error, or waits for a draining
+//! holder.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};

@@ -1,4 +1,5 @@
-//! The directory of one cluster name: its access rights, and the files of the nodes in it.
+//! The private directory in which each running node of one cluster name keeps an entry file, so
+//! that the user's other nodes and commands on this machine can find it.
 //!
 //! A process makes its file under a temporary name, locks it, writes it, and renames it: other
 //! processes see only files that are complete and locked. To change its entry the process renames
@@ -50,11 +51,12 @@ pub fn user_directory() -> PathBuf {
 /// It cannot be made, or belongs to another user.
 pub fn make_user_directory() -> Result<PathBuf, Error> {
     let path = user_directory();
-    ensure_private(&path).map(|()| path)
+    ensure_private(&path)?;
+    Ok(path)
 }
 
-/// The directory for temporary files. Containers whose file system is read-only still have one in
-/// memory.
+/// Returns the directory for temporary files. Falls back to `/dev/shm`, which is writable even in a
+/// container with a read-only file system.
 pub fn temp_dir() -> PathBuf {
     let default = std::env::temp_dir();
     let memory = Path::new("/dev/shm");
@@ -121,9 +123,10 @@ impl UserDirectory {
         let path = stem.with_added_extension(ENTRY_EXTENSION);
 
         let locked_file = self.write_entry(&path, entry)?;
-        let directory_lock = File::open(&self.path)
-            .ok()
-            .filter(|directory| directory.try_lock_shared().is_ok());
+        let directory_lock = File::open(&self.path).ok().and_then(|directory| {
+            directory.try_lock_shared().ok()?;
+            Some(directory)
+        });
         Ok(LocalRegistration {
             directory: self.clone(),
             path,
@@ -179,12 +182,13 @@ impl UserDirectory {
         let mut found = Vec::new();
         for path in files.flatten().map(|file| file.path()).take(MAX_FILES) {
             match path.extension().and_then(|extension| extension.to_str()) {
-                Some(ENTRY_EXTENSION) => found.extend(
-                    read_live(&path)
-                        .ok()
-                        .flatten()
-                        .and_then(|text| LocalEntry::decode(&text)),
-                ),
+                Some(ENTRY_EXTENSION) => {
+                    if let Ok(Some(text)) = read_live(&path)
+                        && let Some(entry) = LocalEntry::decode(&text)
+                    {
+                        found.push(entry);
+                    }
+                }
                 Some(TEMP_EXTENSION) => remove_if_stale(&path),
                 Some(_) | None => {}
             }

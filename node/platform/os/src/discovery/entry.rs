@@ -1,4 +1,6 @@
-//! The content of a node's file.
+//! The entry file that each running node publishes in its user's runtime directory. Other nodes of
+//! the machine read it to join the same cluster, and commands such as `callboard list` to find the
+//! node.
 
 use std::path::PathBuf;
 
@@ -53,6 +55,7 @@ pub fn current_location() -> String {
     )
 }
 
+/// The JSON form of a `LocalEntry`.
 #[derive(Serialize, Deserialize)]
 struct EntryFile {
     format: u32,
@@ -182,10 +185,10 @@ pub struct RunningNode {
     /// `--read-buffer-size`, in bytes. 0 if the file does not have it.
     #[serde(default)]
     pub read_buffer: usize,
-    /// The id of its cluster, once it has one. The registry fills it in.
+    /// The id of its cluster, once it has one. `NodeRegistry` fills it in.
     #[serde(skip)]
     pub cluster_id: Option<ClusterId>,
-    /// The realm, which separates it from other nodes with the same cluster name. The registry
+    /// The realm, which separates it from other nodes with the same cluster name. `NodeRegistry`
     /// fills it in.
     #[serde(skip)]
     pub realm: NodeRealm,
@@ -194,7 +197,8 @@ pub struct RunningNode {
 impl RunningNode {
     /// Returns whether a command about the cluster may query either of the two nodes.
     pub fn shares_cluster_with(&self, other: &Self) -> bool {
-        // Services do not find each other by name, even if systemd gives them the same user.
+        // Compare ids, because nodes of different realms do not join each other by name. Nor do
+        // services, even if systemd gives them the same user.
         if self.realm != other.realm || self.realm.service_user.is_some() {
             return self.cluster_id.is_some() && self.cluster_id == other.cluster_id;
         }

@@ -37,7 +37,7 @@ pub enum Error {
         /// The error of the system.
         source: std::io::Error,
     },
-    /// Another process holds the forming lock for too long.
+    /// Another process has held the lock for bootstrapping the cluster for too long.
     #[error(
         "process {by} has been forming the cluster for longer than {waited:?}; stop it or give \
          --standalone"

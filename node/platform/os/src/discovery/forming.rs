@@ -1,4 +1,5 @@
-//! The lock that lets one node of a machine bootstrap the cluster while the others wait.
+//! The lock that lets one node of a machine bootstrap the cluster while the others wait. Without
+//! it, nodes that start together would each form a cluster of their own.
 //!
 //! A node polls this lock instead of waiting in the kernel. So the wait has a limit and needs no
 //! thread.

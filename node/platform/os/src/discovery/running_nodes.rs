@@ -62,11 +62,13 @@ impl NodeRegistry {
                 ephemeral: entry.ephemeral,
                 service_user,
             };
-            running.extend(entry.running.map(|node| RunningNode {
-                cluster_id: entry.cluster,
-                realm,
-                ..node
-            }));
+            if let Some(node) = entry.running {
+                running.push(RunningNode {
+                    cluster_id: entry.cluster,
+                    realm,
+                    ..node
+                });
+            }
         }
 
         running.sort_by_key(|node| (node.created, node.pid));

@@ -73,7 +73,8 @@ fn read_entry(path: &Path, user: u32) -> Option<LocalEntry> {
         return None;
     }
 
-    // A file without a lock is from a node that has ended, unless the node has just replaced it.
+    // A file without a lock is from a node that has ended, unless the node has just replaced it. A
+    // replaced file has no links left.
     let file = open_owned(path, user).ok()?;
     let is_locked = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
     if !is_locked && file.metadata().ok()?.nlink() > 0 {

@@ -1,9 +1,9 @@
-//! A circuit breaker: whether a call may go out while others fail.
+//! A circuit breaker: stops calling a target that keeps failing.
 //!
 //! A closed breaker lets every call pass and counts failures. When the counts meet the condition
 //! ([`TripCondition`]), it opens and refuses every call at once, which gives the other side time to
 //! recover. After a timeout it is half-open: a few calls may try. The first failure among them
-//! opens it again; when as many have succeeded, it closes.
+//! opens it again; when all have succeeded, it closes.
 //!
 //! A call that was in flight when the state changed does not count in the next state: each state
 //! has a generation, every call carries the generation in which it was admitted, and results from
@@ -164,7 +164,8 @@ pub enum CallEnd {
     Abandoned,
 }
 
-/// Permission for one call, to be given back when the call has ended.
+/// Permission for one call, to be given back when the call has ended. It holds the generation in
+/// which the call was admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BreakerPass(u64);
 
@@ -175,7 +176,7 @@ pub struct CircuitBreaker {
     /// A counter that rises with each change of state, and when the counts are reset.
     generation: u64,
     counts: BreakerCounts,
-    /// When the state ends without a call.
+    /// When an open breaker becomes half-open, or a closed one resets its counts.
     expires_at: Option<Instant>,
 }
 
@@ -251,7 +252,8 @@ impl CircuitBreaker {
         now: Instant,
     ) {
         let state = self.state(settings, now);
-        if pass.0 != self.generation {
+        let BreakerPass(generation) = pass;
+        if generation != self.generation {
             return;
         }
 
@@ -283,14 +285,14 @@ impl CircuitBreaker {
         self.state = state;
         self.generation += 1;
         self.counts = BreakerCounts::default();
-        self.expires_at = match state {
+        let lifetime = match state {
             BreakerState::Closed => {
                 Some(settings.reset_interval).filter(|interval| !interval.is_zero())
             }
             BreakerState::Open => Some(settings.open_duration),
             BreakerState::HalfOpen => None,
-        }
-        .map(|span| now.saturating_add(span));
+        };
+        self.expires_at = lifetime.map(|span| now.saturating_add(span));
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! A policy lists status codes of HTTP and of gRPC. Without a list for a protocol, all of its
 //! failures are tried again. A call without any response is always tried again. Even without
-//! another limit, a call is given up after [`MAX_ELAPSED_TIME`], because its caller uses a
-//! connection and memory of the node all the time.
+//! another limit, a call is given up after [`MAX_ELAPSED_TIME`], because it holds a connection and
+//! memory of the node while it waits.
 //!
 //! Each retry loop uses [`RetryAttempts`]; the loop itself only sends and
 //! sleeps. Delays are randomised so that callers do not retry together (Marc Brooker, "Exponential
@@ -176,12 +176,10 @@ fn parse_codes(list: &str, valid: RangeInclusive<i32>) -> Result<Option<StatusCo
         .filter(|part| !part.trim().is_empty())
         .map(|part| {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
-            let range = first
-                .trim()
-                .parse()
-                .ok()
-                .zip(last.trim().parse().ok())
-                .map(|(first, last)| first..=last);
+            let range = match (first.trim().parse::<i32>(), last.trim().parse::<i32>()) {
+                (Ok(first), Ok(last)) => Some(first..=last),
+                (Err(_), _) | (_, Err(_)) => None,
+            };
 
             let is_valid = |range: &RangeInclusive<i32>| {
                 !range.is_empty() && valid.contains(range.start()) && valid.contains(range.end())

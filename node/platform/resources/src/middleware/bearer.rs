@@ -47,7 +47,7 @@ fn never() -> f64 {
 }
 
 /// The `aud` claim. Claims are read before the signature is checked, so they must not become a
-/// `serde_json::Value`.
+/// `serde_json::Value`, whose memory any client could inflate.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum BearerAudience {
@@ -92,7 +92,7 @@ impl BearerCheck {
     fn accepts(&self, token: &BearerToken<'_>, keys: &[WebKey], now: i64) -> bool {
         let TokenHeader { alg, kid, crit, .. } = &token.header;
         let is_signed = find_by_id(keys, kid.as_deref()).any(|key| token.is_signed_by(alg, key));
-        // This reader knows no critical extension.
+        // `crit` lists extensions that a reader must understand, and none is supported here.
         is_signed && crit.is_none() && self.accepts_claims(&token.claims, now)
     }
 

@@ -1,4 +1,4 @@
-//! The public keys with which an issuer signs its tokens.
+//! Fetches the public keys of an issuer, with which the bearer middleware verifies its tokens.
 //!
 //! The [`KeyCache`] says when they are fetched. Clients cannot cause more than one fetch in each
 //! [`KeyCache::MIN_FETCH_INTERVAL`], even if they disconnect early.
@@ -65,6 +65,7 @@ impl IssuerKeys {
     pub(crate) fn new(issuer: &str, url: Option<&str>) -> Result<Self, String> {
         let url = url.map(parse_url).transpose()?;
         if url.is_none() {
+            // Validate the issuer now, so that the error does not wait for the first request.
             discovery_url(issuer)?;
         }
         Ok(Self {
@@ -86,7 +87,7 @@ impl IssuerKeys {
 
     async fn fetch(&self, now: Instant) -> Option<Vec<WebKey>> {
         let mut running = self.running.lock().await;
-        // The response to a fetch that was abandoned long ago may be out of date.
+        // Discard a fetch that was abandoned long ago, because its response may be out of date.
         running.take_if(|fetch| now.saturating_since(fetch.started_at) >= FETCH_TIMEOUT);
 
         let start = || KeyFetch {
@@ -170,8 +171,9 @@ async fn fetch_json(mut url: Uri) -> Result<Value, String> {
             .headers
             .get(LOCATION)
             .and_then(|value| value.to_str().ok());
-        let (Some(location), true) = (location, head.status.is_redirection()) else {
-            return Err(format!("{url}: {}", head.status));
+        let location = match location {
+            Some(location) if head.status.is_redirection() => location,
+            Some(_) | None => return Err(format!("{url}: {}", head.status)),
         };
         let next = match (url.scheme(), url.authority()) {
             (Some(scheme), Some(host)) if location.starts_with('/') => {

@@ -100,6 +100,7 @@ impl ClientRates {
 
 /// Identifies the client of a request. All IPv6 addresses of one /64 network are one client.
 pub(super) fn client_key(headers: &HeaderMap, peer: Option<IpAddr>) -> String {
+    // The last entry is from the nearest proxy. The client may have written the earlier ones.
     let last_entry = |name: &str| {
         headers
             .get_all(name)

@@ -1,4 +1,5 @@
-//! `middleware.http.routeralias`: replaces the path of a request. It does no I/O.
+//! `middleware.http.routeralias`: replaces the path of a request, so that clients can use their own
+//! names for the routes of an API.
 //!
 //! A route may have variables: `{id}` stands for one segment, and `{id:[0-9]+}` for a regular
 //! expression. Their values are added to the query, and never to the path. The first route that
@@ -42,21 +43,23 @@ impl RouteAliases {
     /// Parses the setting `routes`, which is a map in JSON or YAML. In the older form, each setting
     /// is one route.
     pub(crate) fn new(settings: &MiddlewareSettings) -> Result<Self, String> {
-        let is_only_setting = settings.0.len() == 1;
-        let (Some(text), true) = (settings.get("routes"), is_only_setting) else {
-            let aliases = settings
-                .0
-                .iter()
-                .map(|(route, target)| RouteAlias::new(route, target));
+        let MiddlewareSettings(pairs) = settings;
+        if pairs.len() == 1
+            && let Some(text) = settings.get("routes")
+        {
+            let routes: serde_yaml_ng::Mapping =
+                serde_yaml_ng::from_str(text).map_err(|error| {
+                    format!("failed to decode 'routes' property as JSON or YAML: {error}")
+                })?;
+            let aliases = routes.iter().map(|(route, target)| {
+                RouteAlias::new(route.as_str().unwrap_or(""), target.as_str().unwrap_or(""))
+            });
             return aliases.collect::<Result<_, _>>().map(Self);
-        };
+        }
 
-        let routes: serde_yaml_ng::Mapping = serde_yaml_ng::from_str(text).map_err(|error| {
-            format!("failed to decode 'routes' property as JSON or YAML: {error}")
-        })?;
-        let aliases = routes.iter().map(|(route, target)| {
-            RouteAlias::new(route.as_str().unwrap_or(""), target.as_str().unwrap_or(""))
-        });
+        let aliases = pairs
+            .iter()
+            .map(|(route, target)| RouteAlias::new(route, target));
         aliases.collect::<Result<_, _>>().map(Self)
     }
 
@@ -94,18 +97,7 @@ impl RouteAlias {
         let mut variables = Vec::new();
         let mut rest = route;
         while let Some((literal, after)) = rest.split_once('{') {
-            // The variable's expression may contain braces itself.
-            let mut depth = 1;
-            let closes = |character: char| {
-                if character == '{' {
-                    depth += 1;
-                } else if character == '}' {
-                    depth -= 1;
-                }
-                depth == 0
-            };
-            let end = after
-                .find(closes)
+            let end = find_closing_brace(after)
                 .ok_or_else(|| invalid("has a brace that is not closed"))?;
 
             let (name, expression) = after[..end]
@@ -151,6 +143,23 @@ impl RouteAlias {
             format!("{}?{}", self.target, pairs.join("&"))
         })
     }
+}
+
+/// Finds the brace that closes a variable. `text` follows the opening brace, and may have nested
+/// braces in the variable's expression.
+fn find_closing_brace(text: &str) -> Option<usize> {
+    let mut depth = 1;
+    for (index, character) in text.char_indices() {
+        if character == '{' {
+            depth += 1;
+        } else if character == '}' {
+            depth -= 1;
+        }
+        if depth == 0 {
+            return Some(index);
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -105,7 +105,8 @@ fn parse(text: &str) -> Result<IdedExpr, String> {
         })
 }
 
-/// Rewrites two forms that the grammar of CEL lacks: `5.`, and `a ? b ? c : d : e`.
+/// Rewrites two forms that the grammar of CEL lacks: `5.` becomes `5.0`, and the middle of
+/// `a ? b ? c : d : e` gets parentheses.
 fn to_strict_syntax(text: &str) -> String {
     BARE_POINT
         .replace_all(text, "${1}0${2}")

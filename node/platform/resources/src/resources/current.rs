@@ -1,4 +1,4 @@
-//! The current resources, which change when their files change.
+//! Shares the current Dapr resources with all requests, and swaps them when their files change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};

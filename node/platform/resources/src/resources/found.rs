@@ -1,4 +1,7 @@
 //! Collects the documents in resource files that are meant for this node.
+//!
+//! It also notes whether any file may define a state store or a pub/sub component. If so, the node
+//! must not add the default one, which has neither encryption nor scopes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -21,6 +24,7 @@ pub(super) type ResourceKey = (String, String);
 pub(super) struct FoundDocuments {
     pub documents: Vec<(PathBuf, ResourceDocument)>,
     pub texts: BTreeMap<ResourceKey, String>,
+    /// The documents and files that are broken or partly ignored.
     pub complaints: Vec<IgnoredResource>,
     /// Whether any document is a state store, even one for another app.
     pub may_define_store: bool,
@@ -113,27 +117,29 @@ impl FoundDocuments {
         path: &Path,
         reader: ResourceReader<'_>,
     ) -> Result<(), Error> {
-        let key = document.key();
+        let (kind, name) = document.key();
         self.may_define_store |= store::is_intended_store(&document);
         self.may_define_pubsub |= pubsub::is_intended_component(&document);
         if secrets::is_store(&document) {
-            self.secret_stores.insert(key.1.clone());
+            self.secret_stores.insert(name.clone());
         }
 
         if !document.is_for(reader) {
             tracing::debug!(
-                kind = key.0,
-                name = key.1,
+                kind,
+                name,
                 "a resource is skipped: it is meant for other apps"
             );
             return Ok(());
         }
 
-        let is_used = USED_KINDS.contains(&&*key.0);
-        if self.texts.insert(key.clone(), text.to_owned()).is_some() && is_used {
+        let earlier = self
+            .texts
+            .insert((kind.clone(), name.clone()), text.to_owned());
+        if earlier.is_some() && USED_KINDS.contains(&kind.as_str()) {
             return Err(Error::Duplicate {
-                kind: key.0,
-                name: key.1,
+                kind,
+                name,
                 path: path.to_owned(),
             });
         }

@@ -20,7 +20,7 @@ pub(super) fn is_middleware(document: &ResourceDocument) -> bool {
 }
 
 /// Parses a middleware Component. If its settings are unchanged from `previous`, reuses the
-/// existing instance with its counts and keys.
+/// existing instance with its rate counters or cached keys.
 pub(super) fn parse_middleware(
     document: ResourceDocument,
     env: EnvVars,

@@ -9,8 +9,8 @@
 //! If a changed file is broken or empty, its old content stays in use, and the log names the file.
 //! If the files contradict each other, if a pipeline would lose its middleware, or if a
 //! WorkflowAccessPolicy is broken, nothing changes. If the secrets of a state store cannot be read
-//! again, the store keeps its old ones. The node lists each file with an error as a problem. That
-//! text gives no reason, because an error of a parser may quote a secret.
+//! again, the store keeps its old ones. The node lists each file with an error as a problem for
+//! operators. That text gives no reason, because an error of a parser may quote a secret.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -52,7 +52,7 @@ pub struct ResourceSource {
     /// Whether a state store with the default name must exist, even if the files define only
     /// others.
     pub needs_default_store: bool,
-    /// `--built-in-broker`.
+    /// `--built-in-broker`: the user confirms that it replaces the brokers that the files name.
     pub confirms_built_in_broker: bool,
     /// A resource with `scopes` must name this app.
     pub app_id: String,
@@ -158,8 +158,8 @@ impl ResourceSource {
         Ok(())
     }
 
-    /// Whether a file may encrypt the state store with the default name. No store without
-    /// encryption may replace it.
+    /// Whether a file may encrypt the state store with the default name. If so, the unencrypted
+    /// default store must not take its place.
     pub fn may_encrypt_default_store(&self) -> bool {
         let Ok(files) = ResourceFiles::read(&self.directories, &[], |_| None) else {
             return false;
@@ -179,7 +179,8 @@ impl ResourceSource {
                 .any(|(path, _)| mentions_default(&path.to_string_lossy()))
     }
 
-    /// Whether a file may have a WorkflowAccessPolicy. No error may make the node start without it.
+    /// Whether a file may have a WorkflowAccessPolicy. If so, the node must not skip the files
+    /// because of an error.
     pub fn may_guard_workflows(&self) -> bool {
         let Ok(files) = ResourceFiles::read(&self.directories, &[], |_| None) else {
             return false;
@@ -345,8 +346,8 @@ impl ResourceSource {
         let current = live.current();
         let mut rejected_changes = Vec::new();
         let fallback = |path: &Path| current.files.text(path).map(str::to_owned);
-        // The files in the home directory are listed one by one. If one is deleted, the others can
-        // still change.
+        // Files from the user's home directory are listed here one by one. Skip a deleted one, or
+        // its absence would block changes to all others.
         let directories: Vec<_> = self
             .directories
             .iter()
@@ -400,7 +401,8 @@ impl ResourceSource {
         // A renamed file counts, too: when it breaks later, its old content is looked up by the new
         // name.
         let files_changed = resources.files != current.files;
-        if resources.log_changes(&current) || secrets_changed || files_changed {
+        let resources_changed = resources.log_changes(&current);
+        if resources_changed || secrets_changed || files_changed {
             resources.reuse_executors(&current);
             resources.log_policy_warnings();
             resources.log_components(Some(&current));
@@ -475,19 +477,19 @@ impl ResourceSource {
         }
 
         let fault = match self.parse(files.clone(), current) {
-            Ok((resources, _)) => resources
-                .faults
-                .into_iter()
-                .find(|fault| changed(&fault.0) && !current.faults.contains(fault)),
+            Ok((resources, _)) => resources.faults.into_iter().find(|fault| {
+                let (path, _reason) = fault;
+                changed(path) && !current.faults.contains(fault)
+            }),
             Err(Error::Configuration { path, why: reason }) => Some((path, reason)),
-            // It is not clear which of the two files is wrong, so nothing changes.
+            // These errors cannot be blamed on one file, so the whole reload fails.
             Err(Error::Read { .. } | Error::Duplicate { .. } | Error::WithoutEffect(_)) => None,
         };
         fault.filter(|(path, _)| changed(path))
     }
 }
 
-/// Reports as problems the files of `resources` that have errors, and the changes that are
+/// Reports a problem for each file of `resources` that has errors, together with
 /// `rejected_changes`.
 fn report(problems: &NodeProblems, resources: &Resources, rejected_changes: Vec<Problem>) {
     let paths: BTreeSet<_> = resources.faults.iter().map(|(path, _)| path).collect();

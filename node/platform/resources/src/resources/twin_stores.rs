@@ -1,4 +1,5 @@
-//! Stores that name the same server. With Dapr they may share data; here they never do.
+//! Warns of store Components that name the same server. With Dapr they may share data, but here
+//! each name has its own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -18,7 +18,8 @@ pub(super) fn read_secrets_file(
     read: ReadFile<'_>,
 ) -> Result<BTreeMap<String, SecretTexts>, String> {
     let text = read(path).map_err(|reason| format!("read {}: {reason}", path.display()))?;
-    // The parser's error about a wrong type would quote the value.
+    // Parse into a `Value` and not a map, because the parser's error about a wrong type would quote
+    // the secret.
     let root: Value =
         serde_json::from_str(&text).map_err(|reason| format!("{}: {reason}", path.display()))?;
     let Value::Object(root) = root else {
@@ -31,12 +32,12 @@ pub(super) fn read_secrets_file(
         // In an entry with several values, the path of each begins below the entry. A single value
         // has the name of the entry.
         let is_nested = value.is_object() || value.is_array();
-        flatten(
-            if multi_valued && is_nested { "" } else { name },
-            value,
-            separator,
-            &mut texts,
-        );
+        let root_path = if multi_valued && is_nested {
+            ""
+        } else {
+            name.as_str()
+        };
+        flatten(root_path, value, separator, &mut texts);
 
         if multi_valued {
             secrets.insert(name.clone(), texts);

@@ -43,6 +43,7 @@ pub(super) struct KubernetesSecrets {
 
 impl PartialEq for KubernetesSecrets {
     fn eq(&self, other: &Self) -> bool {
+        // Clone, so that the two locks are never held together.
         let referenced = self.referenced.lock().clone();
         self.namespace == other.namespace && referenced == *other.referenced.lock()
     }
@@ -128,7 +129,11 @@ impl KubernetesSecrets {
     /// Fetches a Secret, or falls back to its former value if the server is unavailable.
     fn fetch_or_keep(&self, name: &str) -> Result<SecretTexts, SecretLookupError> {
         let mut outage = self.outage.lock();
-        match outage.clone().map_or_else(|| self.get_blocking(name), Err) {
+        let fetched = match outage.clone() {
+            Some(error) => Err(error),
+            None => self.get_blocking(name),
+        };
+        match fetched {
             Err(error @ SecretLookupError::Kubernetes(KubernetesError::Unavailable(_))) => {
                 *outage = Some(error.clone());
                 self.former.get(name).cloned().unwrap_or(Err(error))
@@ -147,7 +152,7 @@ impl KubernetesSecrets {
                 .build()
                 .map_err(unavailable)?;
             let fetched = runtime.block_on(self.get(name, None));
-            // A lookup of the host's name may outlast the timeout.
+            // Do not wait for the runtime's threads, because a DNS lookup may outlast the timeout.
             runtime.shutdown_background();
             fetched
         };

@@ -1,5 +1,4 @@
-//! WorkflowAccessPolicy: what other apps may do with the workflows and activities of this app. Pure
-//! code.
+//! WorkflowAccessPolicy: what other apps may do with the workflows and activities of this app.
 //!
 //! Without a policy, all apps of the namespace may do everything. With policies, they may do only
 //! what a rule of one of them allows. The app itself may always do everything.
@@ -167,6 +166,10 @@ pub(crate) fn is_mentioned_in(text: &str) -> bool {
 /// Compiles a pattern of Go's `path.Match`: `*` and `?` match no slash, `[a-c]` and `[^a]` are
 /// classes, `\` escapes.
 fn compile_glob(pattern: &str) -> Option<Regex> {
+    if pattern.is_empty() {
+        return None;
+    }
+
     let literal = |character: char| regex::escape(&character.to_string());
     let mut regex = String::new();
     let mut is_in_class = false;
@@ -181,11 +184,15 @@ fn compile_glob(pattern: &str) -> Option<Regex> {
                 is_in_class = true;
                 regex.push('[');
                 regex.extend(chars.next_if_eq(&'^'));
-                chars.peek().filter(|next| !matches!(next, ']' | '-'))?;
+                if matches!(chars.peek(), None | Some(']' | '-')) {
+                    return None;
+                }
             }
             ('-', true) => {
                 regex.push('-');
-                chars.peek().filter(|next| !matches!(next, ']' | '-'))?;
+                if matches!(chars.peek(), None | Some(']' | '-')) {
+                    return None;
+                }
             }
             (']', true) => {
                 is_in_class = false;
@@ -195,9 +202,7 @@ fn compile_glob(pattern: &str) -> Option<Regex> {
         }
     }
 
-    Regex::new(&format!("^{regex}$"))
-        .ok()
-        .filter(|_| !pattern.is_empty())
+    Regex::new(&format!("^{regex}$")).ok()
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! `spec.workflow` of a Configuration. Pure code.
+//! Parses `spec.workflow` of a Configuration: the concurrency limits of workflows and activities,
+//! and how long finished instances are kept.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;

@@ -167,7 +167,8 @@ impl HttpCalls {
         } else {
             ""
         };
-        // Many servers answer a CORS preflight for every path.
+        // A successful `OPTIONS` does not prove that the path exists: many servers accept a CORS
+        // preflight for every path.
         let evidence =
             LabelEvidence::from_success(call.status.is_success() && call.method != Method::OPTIONS);
         let path = self.paths.label_for(call.path, evidence);
@@ -196,12 +197,13 @@ pub struct GrpcCalls {
 impl GrpcCalls {
     /// Creates the metrics for calls to this node.
     pub fn for_server(spec: &MetricsSpec) -> Self {
-        let labels = ["grpc_server_method", "grpc_server_status"];
+        let verb_label = "grpc_server_method";
+        let labels = [verb_label, "grpc_server_status"];
         Self {
             latency: latency_histogram(spec, "dapr_grpc_io_server_server_latency", &labels),
             lengths: ["server_received", "server_sent"]
-                .map(|name| length_histogram(name, labels[0])),
-            methods: BoundedLabel::new(spec, "dapr_grpc_io_server", labels[0]),
+                .map(|name| length_histogram(name, verb_label)),
+            methods: BoundedLabel::new(spec, "dapr_grpc_io_server", verb_label),
             count: (
                 "dapr_grpc_io_server_completed_rpcs",
                 "Calls that the gRPC API has answered.",
@@ -211,12 +213,13 @@ impl GrpcCalls {
 
     /// Creates the metrics for calls from this node to its app.
     pub fn for_client(spec: &MetricsSpec) -> Self {
-        let labels = ["grpc_client_method", "grpc_client_status"];
+        let verb_label = "grpc_client_method";
+        let labels = [verb_label, "grpc_client_status"];
         Self {
             latency: latency_histogram(spec, "dapr_grpc_io_client_roundtrip_latency", &labels),
             lengths: ["client_sent", "client_received"]
-                .map(|name| length_histogram(name, labels[0])),
-            methods: BoundedLabel::new(spec, "dapr_grpc_io_client", labels[0]),
+                .map(|name| length_histogram(name, verb_label)),
+            methods: BoundedLabel::new(spec, "dapr_grpc_io_client", verb_label),
             count: (
                 "dapr_grpc_io_client_completed_rpcs",
                 "Calls of the app over gRPC.",
@@ -252,7 +255,8 @@ impl GrpcCalls {
         self.latency
             .with_label_values(&[&*method, status_name(status)])
             .observe(milliseconds(duration));
-        for (histogram, length) in self.lengths.iter().zip(lengths.into_iter().flatten()) {
+        let Some(lengths) = lengths else { return };
+        for (histogram, length) in self.lengths.iter().zip(lengths) {
             histogram
                 .with_label_values(&[&*method])
                 .observe(length as f64);

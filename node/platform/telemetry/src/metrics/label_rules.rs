@@ -98,14 +98,16 @@ pub(super) fn apply_rewrites<'a>(
     rules: impl Iterator<Item = &'a LabelRewrite>,
     value: &str,
 ) -> String {
-    let replace = |value: String, rule: &LabelRewrite| match value.is_empty() {
-        true => value,
-        false => rule
-            .regex
-            .replace_all(&value, rule.replacement.as_str())
-            .into_owned(),
-    };
-    rules.fold(value.to_owned(), replace)
+    let mut value = value.to_owned();
+    for rule in rules {
+        if !value.is_empty() {
+            value = rule
+                .regex
+                .replace_all(&value, rule.replacement.as_str())
+                .into_owned();
+        }
+    }
+    value
 }
 
 /// Compiles the regular expressions of a rule, skipping invalid ones.
@@ -131,8 +133,8 @@ fn measure_name(name: &str) -> String {
         .replace(['_', '.'], "/")
 }
 
-/// Adds the values of another sample. A metric has only one of these kinds, and the others are zero
-/// or ignored.
+/// Adds the values of another sample. A metric has only a counter, a gauge or a histogram, and the
+/// other two are zero or ignored.
 fn merge_sample(sum: &mut Metric, sample: &Metric) {
     let mut counter = Counter::default();
     counter.set_value(sum.get_counter().get_value() + sample.get_counter().get_value());

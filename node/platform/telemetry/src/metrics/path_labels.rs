@@ -1,4 +1,5 @@
-//! The label `path` of HTTP calls.
+//! Computes the metric label `path` of HTTP calls. Each distinct value is a time series that stays
+//! in memory.
 //!
 //! As in Dapr, the labels for the Dapr API contain no ids: `/v1.0/actors/Cat/{id}/method`. Callers
 //! choose the paths of apps, so the number of labels has a limit. All further paths share one
@@ -130,7 +131,8 @@ impl BoundedLabel {
         }
 
         let rewritten = apply_rewrites(self.rules.iter(), &value);
-        // The rules may keep a part that callers choose.
+        // Rewritten values have a higher limit. They need one too, because the rules may keep a
+        // part that callers choose.
         if rewritten != *value && admits(&rewritten, 2 * limit) {
             Cow::Owned(rewritten)
         } else {

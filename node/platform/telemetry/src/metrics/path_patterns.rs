@@ -1,4 +1,5 @@
-//! The patterns of `spec.metrics.http.pathMatching`.
+//! The patterns of `spec.metrics.http.pathMatching`. All paths that match a pattern are counted
+//! under that pattern as their metric label.
 //!
 //! They have the form of Go's `ServeMux`. `{name}` matches one segment. A pattern that ends with
 //! `/` or `/{name...}` matches everything below it, and one that ends with `/{$}` only the slash.

@@ -1,10 +1,10 @@
-//! Counts calls by caller, callee and method: in slots of ten seconds, and since the start for
-//! Prometheus. Pure code.
+//! Counts calls by caller, callee and method. Each such name has a *series*: histograms in *slots*
+//! of ten seconds for operators, and one since the start for Prometheus.
 //!
 //! Callers choose the names, so the table is bounded. If there is no capacity for a call's method,
-//! it counts under its type, and if there is none for its type, under [`OTHER`]. The totals are
-//! therefore always right. Names that have had no call for five minutes are evicted when capacity
-//! is needed.
+//! it counts in an *overflow series* of its callee, and if there is none for that, under [`OTHER`].
+//! The totals are therefore always right. Names that have had no call for five minutes are evicted
+//! when capacity is needed.
 //!
 //! An unauthenticated client can invent names, so the first names do not keep their entries
 //! forever. In a full table, a new name replaces one whose calls have all failed. If its own call
@@ -58,7 +58,9 @@ impl CallCounts {
     fn count(&mut self, call: EndedCall) {
         let micros = u64::try_from(call.duration.as_micros()).unwrap_or(u64::MAX);
         self.buckets[BUCKET_BOUNDS_MICROS.partition_point(|bound| *bound < micros)] += 1;
-        self.errors += u64::from(call.is_failed);
+        if call.is_failed {
+            self.errors += 1;
+        }
         self.sum = self.sum.saturating_add(micros);
         self.longest = self.longest.max(micros);
     }
@@ -264,7 +266,10 @@ impl CallSeries {
         self.total.add(&other.total);
         for (slot, counts) in &other.slots {
             match self.slots.binary_search_by_key(slot, |(number, _)| *number) {
-                Ok(index) => self.slots[index].1.add(counts),
+                Ok(index) => {
+                    let (_slot, sum) = &mut self.slots[index];
+                    sum.add(counts);
+                }
                 Err(index) => self.slots.insert(index, (*slot, counts.clone())),
             }
         }
@@ -316,7 +321,8 @@ impl SeriesTable {
             && let Some(replaced) = self.series.remove(&key)
         {
             self.get_or_insert(callee, name).count(call, number);
-            self.overflow_series(key.0, replaced.name.as_borrowed())
+            let (replaced_callee, _) = key;
+            self.overflow_series(replaced_callee, replaced.name.as_borrowed())
                 .absorb(&replaced);
         } else {
             self.overflow_series(callee, name).count(call, number);
@@ -335,11 +341,8 @@ impl SeriesTable {
         let mut ranked: Vec<_> = candidates
             .filter(|(_, series)| series.name.method != OTHER)
             .map(|(key, series)| {
-                (
-                    series.total.calls() - series.total.errors,
-                    series.last_call,
-                    *key,
-                )
+                let successes = series.total.calls() - series.total.errors;
+                (successes, series.last_call, *key)
             })
             .collect();
         ranked.sort_unstable();
@@ -347,8 +350,9 @@ impl SeriesTable {
         match ranked.first()? {
             (0, _, key) => Some(*key),
             _ if call.is_failed => None,
-            // Some apps respond to every name. Keep the busier half, and evict the least recently
-            // called of the rest, so that a new name has time to get calls.
+            // Success does not prove that a name is real, because some apps accept every name. Keep
+            // the busier half, and evict the least recently called of the rest, so that a new name
+            // has time to get calls.
             _ => ranked[..ranked.len() / 2]
                 .iter()
                 .min_by_key(|(_, last_call, _)| last_call)
@@ -367,8 +371,9 @@ impl SeriesTable {
         if has_capacity || self.series.contains_key(&without_method.key(callee)) {
             self.get_or_insert(callee, without_method)
         } else {
+            let catch_all_key = 0;
             self.get_or_insert(
-                0,
+                catch_all_key,
                 SeriesName {
                     caller: "",
                     namespace: "",

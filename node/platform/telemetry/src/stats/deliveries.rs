@@ -1,5 +1,5 @@
-//! Tracks the deliveries in flight in the app, and the names under which publishers are counted.
-//! Pure code.
+//! Tracks the events and jobs that the app is handling, for operators. Also limits the names under
+//! which publishers are counted, because publishers can invent any number of them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use callboard_util::Instant;
 use super::counts::{DeliveryKind, OTHER, SLOT_SECONDS, SLOTS, hash_key};
 use super::text::ShortText;
 
-/// Topics share this many lists of publishers, and each list has this many names.
+/// How many lists of publishers there are. A topic's hash selects its list.
 const PUBLISHER_LISTS: u64 = 64;
 const MAX_PUBLISHERS_PER_LIST: usize = 16;
 /// How long an idle publisher stays in its list: until its last event has left the statistics.
@@ -45,7 +45,7 @@ impl DeliveryMemory {
     }
 
     /// Returns the caller under which an event is counted. Its `source` is an app id by default,
-    /// but a publisher may give each event another one.
+    /// but a publisher may give each event a different one.
     pub fn publisher<'a>(&mut self, topic: &str, source: &'a str, now: Instant) -> &'a str {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if !(1..=PUBLISHER_BYTES).contains(&source.len()) || !source.bytes().all(is_plain) {

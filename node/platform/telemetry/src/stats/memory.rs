@@ -1,5 +1,9 @@
-//! The statistics of one node. Each table is split into shards, so that calls seldom wait for each
-//! other.
+//! The in-memory call statistics of one node: counts, the last turns of actors, and *steps*, the
+//! timed parts of calls. Each table is split into shards, so that calls seldom wait for each other.
+//!
+//! When a call is slow or fails, the node *keeps* the steps of its trace, and sends a *notice* so
+//! that other nodes keep theirs. Most SDKs do not pass the trace on, so the node *guesses* which
+//! turn has made a call.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -207,9 +211,11 @@ impl CallStats {
     /// Guesses which request caused an incoming call: the one that the app is handling, if there is
     /// exactly one. Returns its key and context.
     pub(super) fn guess_cause(&self) -> Option<(u64, StepContext)> {
-        if self.0.requests_in_app.load(Ordering::Relaxed) != 1
-            || self.0.guesses.fetch_add(1, Ordering::Relaxed) >= MAX_GUESSES
-        {
+        if self.0.requests_in_app.load(Ordering::Relaxed) != 1 {
+            return None;
+        }
+        let earlier_guesses = self.0.guesses.fetch_add(1, Ordering::Relaxed);
+        if earlier_guesses >= MAX_GUESSES {
             return None;
         }
 
@@ -243,9 +249,12 @@ impl CallStats {
         let now = clock::monotonic();
         for notice in notices.iter().take(MAX_PENDING_NOTICES) {
             let mut log = self.step_log(notice.trace);
-            let has_steps = self.is_running(notice.trace) || !log.steps(notice.trace).0.is_empty();
-            // Only the first notice is followed by others. Otherwise two traces could announce each
-            // other without end.
+            let has_steps = self.is_running(notice.trace) || {
+                let (steps, _is_truncated) = log.steps(notice.trace);
+                !steps.is_empty()
+            };
+            // Announce linked traces only when a trace is first kept. Otherwise two traces could
+            // announce each other without end.
             if has_steps
                 && !log.is_kept(notice.trace)
                 && let Some(kept_trace) = log.keep(*notice, now)
@@ -268,7 +277,8 @@ impl CallStats {
     ) -> ReportedCounts {
         let now = self.steady_time(clock::monotonic());
         let slot = slot_at(now);
-        let uptime = now.saturating_since(self.0.started.1).as_secs_f64();
+        let (_, started_at) = self.0.started;
+        let uptime = now.saturating_since(started_at).as_secs_f64();
         let slots = seconds.div_ceil(SLOT_SECONDS).min(SLOTS as u64 - 1) as usize + 1;
         let seconds_in_slot = now.as_micros() as f64 / 1e6 - (slot * SLOT_SECONDS) as f64;
         // For how long the node has counted in the latest `slots` slots.
@@ -294,7 +304,8 @@ impl CallStats {
             {
                 let mut sum = CallCounts::default();
                 for (age, counts) in series.recent(slot) {
-                    history[age].0.add(counts);
+                    let (slot_sum, _seconds) = &mut history[age];
+                    slot_sum.add(counts);
                     if age < slots {
                         sum.add(counts);
                     }
@@ -357,9 +368,10 @@ impl CallStats {
     /// Returns the slow and failed calls that arrived at this node, in no particular order.
     pub fn notable_calls(&self) -> Vec<ReportedCall> {
         let now = clock::monotonic_and_wall();
+        let (instant, _wall) = now;
         let mut calls = Vec::new();
         for shard in &self.0.steps {
-            calls.extend(shard.lock().notable(now.0).map(|call| ReportedCall {
+            calls.extend(shard.lock().notable(instant).map(|call| ReportedCall {
                 step: to_reported_step(&call.step, now),
                 namespace: call.namespace.clone(),
                 callee: call.callee.clone(),

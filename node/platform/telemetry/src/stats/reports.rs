@@ -1,5 +1,6 @@
-//! The statistics that a node reports to other nodes. These types travel as JSON; times are
-//! microseconds.
+//! The statistics that a node reports to the node that an operator queries. A *step* is one timed
+//! part of a call, a *series* has the calls of one caller, callee and method, and a *slot* is ten
+//! seconds. These types travel as JSON; times are microseconds.
 
 use serde::{Deserialize, Serialize};
 

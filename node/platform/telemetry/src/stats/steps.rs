@@ -1,9 +1,10 @@
-//! The steps of recent calls, and those of slow and failed ones. Pure code.
+//! Stores the *steps* (timed parts) of recent calls, so that operators can see afterwards why a
+//! call was *notable*: slow or failed.
 //!
 //! When a step ends, it is not known yet whether its call will be slow or fail. So every step goes
 //! into a ring. If the call turns out to be notable, its trace is *kept*: its steps move out of the
 //! ring, and later ones follow them. Under load the ring wraps around in a fraction of a second. So
-//! a step whose trace still runs on this node gets a second ring.
+//! a step that drops out while its trace still runs on this node moves to a second ring.
 //!
 //! Kept traces form groups, by callee and by what was wrong. The largest group gives up its oldest
 //! trace, so that one method that fails all the time does not hide the others.
@@ -156,7 +157,8 @@ impl KeptTrace {
     /// without its context.
     pub fn notices(&self) -> impl Iterator<Item = TraceNotice> {
         let linked = self.steps.iter().filter_map(|step| step.link);
-        // They are in one group, so that they do not push out the calls that are listed.
+        // Linked traces all go into group 0, so that they evict each other and not the notable
+        // calls.
         linked
             .map(|link| TraceNotice {
                 trace: link.trace,
@@ -226,7 +228,8 @@ impl StepLog {
         if self.kept.len() >= MAX_KEPT_TRACES {
             let group_size =
                 |index: &usize| self.traces_in_group(self.kept[*index].notice.group).count();
-            // Of equal ones, `max_by_key` returns the last.
+            // Search in reverse to get the oldest, because `max_by_key` returns the last of equal
+            // items.
             let oldest_of_largest = (0..self.kept.len()).rev().max_by_key(group_size)?;
             self.kept.remove(oldest_of_largest);
         }
@@ -273,10 +276,9 @@ impl StepLog {
             .iter()
             .chain(&self.recent)
             .filter(|step| step.context.trace == trace);
-        (
-            steps.by_ref().take(MAX_STEPS_PER_TRACE).collect(),
-            steps.next().is_some(),
-        )
+        let listed = steps.by_ref().take(MAX_STEPS_PER_TRACE).collect();
+        let is_truncated = steps.next().is_some();
+        (listed, is_truncated)
     }
 
     /// Returns the slow and failed calls that came in at this node.

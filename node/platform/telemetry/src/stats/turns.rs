@@ -1,5 +1,5 @@
-//! The turns of single actors: those that run in this node's app, and the last ones at its owners.
-//! Pure code.
+//! Tracks the turns that run in this node's app, so that their calls and writes can be linked to
+//! them. Also remembers the last turns of the actors that this node owns, for operators.
 //!
 //! The last turns are in two generations. When the current one is full, it replaces the previous
 //! one. So an actor is forgotten only after many *other* actors have had turns, however busy those
@@ -57,7 +57,8 @@ impl TurnMemory {
     pub fn begin(&mut self, key: u64, context: StepContext) -> Option<StepContext> {
         let (innermost, turns) = self.running.entry(key).or_insert((context, 0));
         *turns += 1;
-        (*turns > 1).then_some(std::mem::replace(innermost, context))
+        let outer = std::mem::replace(innermost, context);
+        (*turns > 1).then_some(outer)
     }
 
     /// Records the end of a turn, and makes `outer` the innermost turn again.

@@ -1,4 +1,5 @@
-//! Guards that each time one step of a call, like a stopwatch.
+//! Guards that each time one step of a call, such as the wait in a mailbox or the turn in the app,
+//! like a stopwatch. They feed the node's `CallStats`.
 //!
 //! A step ends when its guard is dropped, so cancelling the call ends it, too.
 
@@ -27,6 +28,7 @@ use super::turns::RememberedTurn;
 
 /// The text of an error is truncated to this many bytes.
 const MAX_ERROR_BYTES: usize = 400;
+
 /// Converts the result of a request to the outcome that the watches take.
 ///
 /// # Errors
@@ -40,9 +42,8 @@ pub fn response_status<B, E>(response: &Result<Response<B>, E>) -> Result<Status
 impl CallStats {
     /// Starts timing an actor call that arrives at this node.
     ///
-    ///  `caller` is an app id, or empty for a reminder or
-    /// a timer. `chain` is the reentrancy id of the call. If the headers name no trace, they get
-    /// one that is not recorded.
+    /// `caller` is an app id, or empty for a reminder or a timer. `chain` is the reentrancy id of
+    /// the call. If the headers name no trace, they get one that is not recorded.
     pub fn actor_call<'a>(
         &self,
         caller: &'a str,
@@ -67,16 +68,21 @@ impl CallStats {
         let reentrant_turn = chain
             .map(hash_key)
             .and_then(|key| self.turns(key).running(key));
-        // Other callers of a busy actor are more likely than the actor itself.
-        let guess = || {
-            self.guess_cause()
-                .filter(|(key, _)| *key != hash_key(actor))
-                .map(|(_, turn)| (turn, true))
-        };
         let cause = if caller.is_empty() {
             None
+        } else if let Some(turn) = reentrant_turn {
+            Some(CallCause {
+                turn,
+                is_guess: false,
+            })
         } else {
-            reentrant_turn.map(|turn| (turn, false)).or_else(guess)
+            // Never guess the called actor's own turn: another caller is more likely.
+            self.guess_cause()
+                .filter(|(key, _)| *key != hash_key(actor))
+                .map(|(_, turn)| CallCause {
+                    turn,
+                    is_guess: true,
+                })
         };
 
         let namespace = &*actor.namespace;
@@ -105,7 +111,9 @@ impl CallStats {
         method: &'a str,
         headers: &mut HeaderMap,
     ) -> CallWatch<'a> {
-        let mut watch = self.actor_call("", actor, method, None, headers);
+        // Without a caller, no cause is guessed. The publisher is filled in afterwards.
+        let (caller, chain) = ("", None);
+        let mut watch = self.actor_call(caller, actor, method, chain, headers);
         watch.name = watch.name.map(|name| SeriesName {
             caller: publisher,
             ..name
@@ -115,8 +123,7 @@ impl CallStats {
 
     /// Starts timing the delivery of an event or a job to this node's app.
     ///
-    ///  `name` is its topic, binding or job. `caller` is
-    /// the [publisher](Self::publisher), or empty.
+    /// `name` is its topic, binding or job. `caller` is the [publisher](Self::publisher), or empty.
     pub fn delivery(
         &self,
         kind: DeliveryKind,
@@ -170,7 +177,10 @@ impl CallStats {
                 method: "",
             }),
             step: self.begin(CallStepKind::Invoke, context, app_step_name(callee, path)),
-            cause: self.guess_cause().map(|(_, turn)| (turn, true)),
+            cause: self.guess_cause().map(|(_, turn)| CallCause {
+                turn,
+                is_guess: true,
+            }),
             is_known: None,
         }
     }
@@ -342,14 +352,21 @@ impl Drop for StepWatch {
     }
 }
 
+/// The turn that has made a call.
+#[derive(Clone, Copy)]
+struct CallCause {
+    turn: StepContext,
+    /// Whether the call did not identify the turn, but the app was handling nothing else.
+    is_guess: bool,
+}
+
 /// Times a whole call at the node where it arrived, and counts it on drop.
 #[must_use = "a call ends when it is dropped"]
 pub struct CallWatch<'a> {
     /// The series of the call, or `None` if it is not counted.
     name: Option<SeriesName<&'a str>>,
     step: StepWatch,
-    /// The turn that has made the call, and whether that is a guess.
-    cause: Option<(StepContext, bool)>,
+    cause: Option<CallCause>,
     /// Checks whether the callee exists. Without a check, it is assumed to exist.
     is_known: Option<&'a (dyn Fn() -> bool + Sync)>,
 }
@@ -397,9 +414,8 @@ impl Drop for CallWatch<'_> {
 
         // Most SDKs do not pass the trace context on. Then the turn's trace gets a copy of the
         // call.
-        if let Some((turn, is_guess)) = self
-            .cause
-            .filter(|(turn, _)| turn.trace != step.context.trace)
+        if let Some(CallCause { turn, is_guess }) = self.cause
+            && turn.trace != step.context.trace
         {
             let link = Some(StepLink {
                 trace: step.context.trace,

@@ -1,9 +1,9 @@
-//! Arranges the steps of a trace, from all nodes, as a tree. Pure code.
+//! Arranges the steps (timed parts of calls) of a trace, from all nodes, as a tree for display.
 //!
 //! Steps do not name their parents: that would need a new header at each hop, for every call. The
 //! steps of one call have the same name. A call that an app makes comes in at the app's node while
-//! the turn runs there, and its span has the mark of the turn's span. Times of two nodes are
-//! compared only to choose among steps that fit equally well.
+//! the turn runs there, and its span has the same *mark*, the upper half of its id, as the turn's
+//! span. Times of two nodes are compared only to choose among steps that fit equally well.
 
 use callboard_types::NodeId;
 
@@ -19,16 +19,15 @@ pub fn arrange(steps: &[NodeStep]) -> Vec<(usize, usize)> {
     let mut by_time: Vec<usize> = (0..steps.len()).collect();
     // The wait comes before the turn, whatever the clocks of their nodes say.
     by_time.sort_by_key(|index| {
-        (
-            steps[*index].1.kind != CallStepKind::Mailbox,
-            steps[*index].1.began,
-        )
+        let (_node, step) = &steps[*index];
+        (step.kind != CallStepKind::Mailbox, step.began)
     });
     let parents: Vec<Option<usize>> = steps.iter().map(|step| find_parent(steps, step)).collect();
 
     let mut order = Vec::new();
     let mut is_drawn = vec![false; steps.len()];
-    // Wrong clocks may make a cycle. Its steps come last.
+    // Wrong clocks may make a cycle, which has no root. So all steps follow the real roots as
+    // candidates.
     let roots = by_time
         .iter()
         .filter(|index| parents[**index].is_none())
@@ -36,7 +35,8 @@ pub fn arrange(steps: &[NodeStep]) -> Vec<(usize, usize)> {
     for root in roots {
         let mut stack = vec![(*root, 0)];
         while let Some((index, depth)) = stack.pop() {
-            if !std::mem::replace(&mut is_drawn[index], true) {
+            if !is_drawn[index] {
+                is_drawn[index] = true;
                 order.push((index, depth));
                 let children = by_time
                     .iter()
@@ -52,7 +52,7 @@ pub fn arrange(steps: &[NodeStep]) -> Vec<(usize, usize)> {
 
 /// Returns the index of the step that caused `child`.
 fn find_parent(steps: &[NodeStep], child: &NodeStep) -> Option<usize> {
-    let step = &child.1;
+    let (_node, step) = child;
     let span = step.link.map_or(step.span, |link| link.turn);
     let end_time = |step: &ReportedStep| step.began.saturating_add_unsigned(step.took);
     let candidates = steps
@@ -61,7 +61,7 @@ fn find_parent(steps: &[NodeStep], child: &NodeStep) -> Option<usize> {
         .filter(|(_, other)| may_cause(other, child));
 
     let distance = |other: &ReportedStep| match step.kind {
-        // It may have waited long, but its call ends with it.
+        // Compare the ends: a turn may begin long after its call, but the two end together.
         CallStepKind::Turn | CallStepKind::App => end_time(other).abs_diff(end_time(step)),
         CallStepKind::Call
         | CallStepKind::Mailbox
@@ -83,7 +83,7 @@ fn may_cause((parent_node, parent): &NodeStep, (node, step): &NodeStep) -> bool 
             parent.kind == CallStepKind::Call && parent.name == step.name
         }
         CallStepKind::App => parent.kind == CallStepKind::Invoke,
-        // The publisher does not wait for it.
+        // A delivery is always a root, because the publisher does not wait for it.
         CallStepKind::Delivery(_) => false,
         CallStepKind::Write => parent.kind == CallStepKind::Turn && parent.span == step.span,
         CallStepKind::Call | CallStepKind::Invoke => {

@@ -2,8 +2,8 @@
 //! batches. An unreachable collector therefore does not delay another.
 //!
 //! Recording a span never waits. If the queue is full, the span is dropped and counted. A batch
-//! that the collector does not accept is sent again a few times, then dropped and counted. The log
-//! reports a collector that fails only once.
+//! that the collector does not accept is sent again a few times, then dropped and counted. A
+//! failing collector is logged once, and not for each batch.
 //!
 //! The process has one exporter, as it has one log, so that every part of the program can record
 //! spans without a handle.
@@ -84,7 +84,7 @@ pub fn should_sample(trace: u128) -> bool {
         return false;
     };
     let rate = f64::from_bits(exporter.rate.load(Ordering::Relaxed));
-    // An f64 holds 53 bits exactly.
+    // Treat 53 bits of the id, which an `f64` holds exactly, as a uniform random number.
     ((trace as u64 >> 11) as f64) < rate * (1_u64 << 53) as f64
 }
 
@@ -109,7 +109,9 @@ pub(super) fn record(record: SpanRecord) {
             exporter.dropped.inc();
         }
     };
-    others.iter().for_each(|queue| add(queue, record.clone()));
+    for queue in others {
+        add(queue, record.clone());
+    }
     add(last, record);
 }
 
@@ -218,12 +220,12 @@ async fn export_spans(
         let flush_request = tokio::select! {
             biased;
             () = tasks.stopping() => return,
-            Some(done) = flush_requests.recv() => Err(done),
-            read = queue.recv_many(&mut batch, MAX_BATCH_SIZE) => Ok(read),
+            Some(done) = flush_requests.recv() => Some(done),
+            _count = queue.recv_many(&mut batch, MAX_BATCH_SIZE) => None,
         };
         let done = match flush_request {
-            Err(done) => Some(done),
-            Ok(_) => fill_batch(&mut queue, &mut flush_requests, &mut batch).await,
+            Some(done) => Some(done),
+            None => fill_batch(&mut queue, &mut flush_requests, &mut batch).await,
         };
 
         loop {
@@ -232,8 +234,8 @@ async fn export_spans(
                 () = tasks.stopping() => return,
                 () = collector.export(&mut batch) => {}
             }
-            // A caller of `flush` waits for the whole queue. Collectors refuse messages that are
-            // too large.
+            // A flush sends the whole queue, but batch by batch, because collectors refuse messages
+            // that are too large.
             if done.is_none() || queue.is_empty() {
                 break;
             }
@@ -244,12 +246,15 @@ async fn export_spans(
             }
         }
 
-        // The caller of `flush` may have given up.
-        let _ = done.map(|done| done.send(()));
+        if let Some(done) = done {
+            // The caller of `flush` may have given up.
+            let _ = done.send(());
+        }
     }
 }
 
-/// Waits until the batch is full or its time is over. Returns early if `flush` was called.
+/// Waits until the batch is full or its time is over. Returns early if `flush` was called, with the
+/// channel on which its caller waits.
 async fn fill_batch(
     queue: &mut mpsc::Receiver<SpanRecord>,
     flush_requests: &mut mpsc::Receiver<oneshot::Sender<()>>,
@@ -365,7 +370,8 @@ impl SpanCollector {
             let error = match result {
                 Ok(Ok(())) => {
                     exporter.sent.inc_by(count);
-                    if std::mem::take(&mut self.is_failing) {
+                    if self.is_failing {
+                        self.is_failing = false;
                         tracing::info!(
                             collector = self.name(),
                             "the collector accepts spans again"
@@ -377,7 +383,8 @@ impl SpanCollector {
                 Err(_) => "no answer in time".to_owned(),
             };
 
-            if !std::mem::replace(&mut self.is_failing, true) {
+            if !self.is_failing {
+                self.is_failing = true;
                 tracing::warn!(
                     collector = self.name(),
                     why = error,
@@ -451,11 +458,9 @@ impl SpanCollector {
                 let mut body = response.into_body(());
                 while let Some(frame) = http_body_util::BodyExt::frame(&mut body).await {
                     let frame = frame.map_err(|error| error.to_string())?;
-                    status = frame
-                        .into_trailers()
-                        .ok()
-                        .and_then(|mut trailers| GrpcStatus::take(&mut trailers))
-                        .or(status);
+                    if let Ok(mut trailers) = frame.into_trailers() {
+                        status = GrpcStatus::take(&mut trailers).or(status);
+                    }
                 }
 
                 match status {

@@ -32,6 +32,7 @@ impl RepeatedLine {
     pub fn record(&self) -> Option<u64> {
         let now = clock::monotonic();
         let next = self.next_allowed.load(Ordering::Relaxed);
+        // Of several threads, only the one that moves the deadline logs the line.
         let should_log = now.0 >= next
             && self
                 .next_allowed

@@ -121,10 +121,11 @@ fn resource_from_env(
         &env("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default(),
     ));
 
-    let service_attribute = attributes
-        .iter()
-        .position(|(key, _)| key == "service.name")
-        .map(|index| attributes.remove(index).1);
+    let mut service_attribute = None;
+    if let Some(index) = attributes.iter().position(|(key, _)| key == "service.name") {
+        let (_key, value) = attributes.remove(index);
+        service_attribute = Some(value);
+    }
     let service = env("OTEL_SERVICE_NAME")
         .or(service_attribute)
         .unwrap_or_else(|| app_id.to_owned());
@@ -169,7 +170,8 @@ fn collectors_from_spec(
     if let Some(endpoint) = zipkin {
         let format = CollectorFormat::Zipkin;
         let headers = HeaderMap::new();
-        let address = CollectorAddress::parse(&endpoint, format, false)?;
+        let is_secure = false;
+        let address = CollectorAddress::parse(&endpoint, format, is_secure)?;
         collectors.push(address.into_settings(
             format,
             headers,
@@ -196,7 +198,10 @@ fn collectors_from_env(
     let is_disabled = env("OTEL_SDK_DISABLED")
         .is_some_and(|value| value.eq_ignore_ascii_case("true"))
         || env("OTEL_TRACES_EXPORTER").is_some_and(|value| value == "none");
-    let Some(endpoint) = otlp("ENDPOINT").filter(|_| !is_disabled) else {
+    if is_disabled {
+        return Ok(Vec::new());
+    }
+    let Some(endpoint) = otlp("ENDPOINT") else {
         return Ok(Vec::new());
     };
 
@@ -273,6 +278,7 @@ fn detect_format(
                 .split_once("://")
                 .map_or(endpoint, |(_, address)| address);
             let host = address.split('/').next().unwrap_or_default();
+            // 4318 is the standard port of OTLP over HTTP.
             let is_http = host.ends_with(":4318") || endpoint.contains("/v1/traces");
             Ok(if is_http {
                 CollectorFormat::Http

@@ -4,6 +4,9 @@
 //! headers as the parent, so that later spans are below it, on this node or another. If the trace
 //! is not recorded, a span costs only two checks: whether there is an exporter, and what the header
 //! says.
+//!
+//! The upper half of a span's id is its *mark*. Children inherit it, so it tells deadlock detection
+//! which turn waits for a call (see `callboard_http::trace_context`).
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -112,6 +115,7 @@ impl Span {
     ) -> Self {
         let mut span = Self::begin(Some(context), parent, kind, name);
         if let Some(open) = &mut span.0 {
+            // The time that has already passed. `drop` adds the rest.
             open.record.duration = open.record.start_time.saturating_since(start_time);
             open.record.start_time = start_time;
         }

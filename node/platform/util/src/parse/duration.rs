@@ -18,8 +18,8 @@
 //! earlier than the text says (remainders below a microsecond are rounded up, since instants are
 //! whole microseconds).
 //!
-//! *Deliberately absent:* Dapr's habit of skipping unknown characters inside an ISO duration, which
-//! turns a typing error into a period of zero; a clock; cron expressions.
+//! Unlike Dapr, the parser does not skip unknown characters inside an ISO duration, which would
+//! turn a typo into a period of zero. Cron expressions are not parsed here.
 //!
 //! Sources: `ParseDuration` and `Duration.String` of Go's package `time`; ISO 8601 for durations
 //! and recurring intervals; RFC 3339, section 5.6.
@@ -514,7 +514,12 @@ fn digits_end(text: &str) -> usize {
 }
 
 fn ceil_micros(nanos: i128) -> i128 {
-    nanos.div_euclid(NANOS_PER_MICRO) + i128::from(nanos.rem_euclid(NANOS_PER_MICRO) != 0)
+    let micros = nanos.div_euclid(NANOS_PER_MICRO);
+    if nanos.rem_euclid(NANOS_PER_MICRO) == 0 {
+        micros
+    } else {
+        micros + 1
+    }
 }
 
 /// Truncates a refused text to a length that fits into a log line.

@@ -71,7 +71,7 @@ impl<'a> JsonFields<'a> {
         self.members
             .iter()
             .rev()
-            .find(|(key, _)| key.0.eq_ignore_ascii_case(name))
+            .find(|(JsonText(key), _)| key.eq_ignore_ascii_case(name))
             .map(|(_, value)| value.get())
     }
 
@@ -102,7 +102,7 @@ impl<'a> JsonFields<'a> {
     pub fn text(&self, field: &'static str) -> Result<Option<Cow<'a, str>>, Error> {
         Ok(self
             .parse_member::<JsonText<'a>>(field, "a string")?
-            .map(|text| text.0))
+            .map(|JsonText(text)| text))
     }
 
     /// Reads a boolean member; absent and null are `None`.
@@ -216,9 +216,11 @@ pub fn compact(text: &str) -> Cow<'_, str> {
     let mut escaped = false;
     let mut copied_up_to = 0;
     for (index, byte) in text.bytes().enumerate() {
-        if in_string {
-            in_string = escaped || byte != b'"';
-            escaped = !escaped && byte == b'\\';
+        if escaped {
+            escaped = false;
+        } else if in_string {
+            in_string = byte != b'"';
+            escaped = byte == b'\\';
         } else if matches!(byte, b' ' | b'\t' | b'\n' | b'\r') {
             out.push_str(&text[copied_up_to..index]);
             copied_up_to = index + 1;

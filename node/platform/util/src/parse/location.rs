@@ -1,5 +1,6 @@
-//! Rewrites the `Location` header, in which a server may name an address that only its proxy
-//! reaches.
+//! Rewrites the `Location` header of a proxied response. The server may name its own address there,
+//! which the client cannot reach. The rewritten location must never lead a browser to a different
+//! host.
 //!
 //! Sources: RFC 9110, section 10.2.2; the URL Standard of the WHATWG, for how browsers read it.
 
@@ -35,6 +36,7 @@ pub fn on_same_host(path: &str) -> String {
     if is_absolute_path(&path) {
         path
     } else {
+        // A browser would read `//host` as a different host, but `/.//host` as a path.
         format!("/.{path}")
     }
 }

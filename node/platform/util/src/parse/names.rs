@@ -5,8 +5,7 @@
 //! characters, `.` and `..`. Every other text is a name, including `|`, `||`, `@`, spaces and other
 //! scripts. The length limit keeps the keys on disk and in memory small.
 //!
-//! *Deliberately absent:* normalisation of methods (a path, not a name) and any notion of which
-//! types are hosted.
+//! Methods are paths rather than names, and are not checked here. Nor is whether a type is hosted.
 
 use callboard_types::{ErrorClass, RESERVED_TYPE_PREFIX};
 
@@ -174,7 +173,7 @@ pub fn check(kind: NameKind, name: &str) -> Result<(), Error> {
             name: excerpt(),
         });
     }
-    if let Some(position) = name.bytes().position(|b| b < 0x20 || b == 0x7f) {
+    if let Some(position) = name.bytes().position(|byte| byte.is_ascii_control()) {
         return Err(Error::Control {
             kind,
             position,
@@ -182,7 +181,7 @@ pub fn check(kind: NameKind, name: &str) -> Result<(), Error> {
         });
     }
 
-    // A character has at most four bytes, so the characters of a longer text need not be counted.
+    // A character has one to four bytes, so the length in bytes usually decides without counting.
     if name.len() > MAX_NAME && (name.len() > 4 * MAX_NAME || name.chars().count() > MAX_NAME) {
         return Err(Error::TooLong(kind));
     }

@@ -5,7 +5,7 @@
 //! exponent (`e3`, `E3`). The result is whole bytes, rounded up, since a size of half a byte is a
 //! size of one.
 //!
-//! *Deliberately absent:* negative sizes, and Go's habit of keeping the spelling.
+//! Unlike in Kubernetes, negative sizes are refused, and the original spelling is not kept.
 //!
 //! Source: "Quantity" in the common definitions of the Kubernetes API reference.
 
@@ -18,7 +18,7 @@ const FRACTION_DIGITS: usize = 19;
 /// Why a text is not a size. Each variant has the first 64 characters of the text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The text is outside the grammar, or longer than 64 bytes.
+    /// The text is not a quantity, or is longer than 64 bytes.
     #[error(
         "quantities must match the regular expression \
          '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$': {0:?}"
@@ -119,7 +119,12 @@ impl QuantityScale {
 
         // Digits that are left out count as one unit of the last kept digit, which is enough to
         // round up.
-        let mantissa = mantissa.checked_add(u128::from(excess.bytes().any(|b| b != b'0')))?;
+        let is_exact = excess.bytes().all(|digit| digit == b'0');
+        let mantissa = if is_exact {
+            mantissa
+        } else {
+            mantissa.checked_add(1)?
+        };
         if mantissa == 0 {
             return Some(0);
         }

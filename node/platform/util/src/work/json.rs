@@ -1,5 +1,5 @@
 //! Measures a JSON text (RFC 8259) without building its tree. A tree can be a hundred times larger
-//! than its text.
+//! than its text, so its memory must be reserved before it is parsed.
 
 use serde::de::{DeserializeOwned, Error};
 
@@ -103,6 +103,7 @@ pub fn take_json_string<'a>(bytes: &mut std::slice::Iter<'a, u8>) -> &'a [u8] {
         if *byte == b'"' {
             return &rest[..rest.len() - bytes.len() - 1];
         }
+        // Skip the escaped byte.
         bytes.next();
     }
     &[]

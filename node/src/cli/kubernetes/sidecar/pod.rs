@@ -75,10 +75,12 @@ pub(super) fn patch(pod: &AdmittedPod) -> Vec<Value> {
         .collect()
 }
 
+/// Whether `list` has an object whose field `name` has this value.
 pub(super) fn has_named(list: &[Value], name: &Value) -> bool {
     list.iter().any(|entry| entry["name"] == *name)
 }
 
+/// Appends the entries whose names are not in `list` yet.
 pub(super) fn add_missing(list: &mut Vec<Value>, entries: impl Iterator<Item = Value>) {
     for entry in entries {
         if !has_named(list, &entry["name"]) {

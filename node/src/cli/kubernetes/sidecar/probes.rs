@@ -1,4 +1,7 @@
-//! Translates the probes of the app's containers for the node, and builds the sidecar's own.
+//! Translates the probes of the app's containers for the node, and builds the sidecar's own probes.
+//!
+//! Service invocations bypass Kubernetes' Services, so the node itself must know whether its app is
+//! ready. It can repeat network probes. The results of `exec` probes are only in the pod's status.
 
 use callboard_config::readiness::ReadinessProbe;
 use serde::Deserialize;
@@ -41,7 +44,8 @@ pub(super) fn readiness_flag(
         return None;
     }
 
-    // The kubelet expands `$(NAME)` in arguments, but not in probes.
+    // The kubelet expands `$(NAME)` in arguments, but not in probes. The probes become an argument
+    // here, so each `$` is hidden in a JSON escape.
     Some((
         "app-readiness-probes",
         Value::Array(probes).to_string().replace('$', r"\u0024"),

@@ -1,9 +1,9 @@
-//! The encoding of a shard's rows. It is defined here because the state machine reads these rows
-//! itself.
+//! The encoding of the rows of a topic's shard. It is defined here because the state machine reads
+//! these rows itself.
 //!
 //! A row is a version byte, and then its fields in order. Numbers are big-endian. Strings, bytes
 //! and lists are prefixed with their length (u32), and an optional field with a 0 or a 1. These
-//! bytes are part of the disk and backup formats. A field that is missing from early rows is
+//! bytes are part of the disk and backup formats. A field that was added to the format later is
 //! prefixed with a tag byte, and is omitted if it has its default value.
 
 use std::collections::BTreeMap;
@@ -52,7 +52,8 @@ pub trait TopicRow: Sized {
         if u8::read_fields(&mut rest)? != VERSION {
             return None;
         }
-        Self::read_fields(&mut rest).filter(|_| rest.is_empty())
+        let value = Self::read_fields(&mut rest)?;
+        rest.is_empty().then_some(value)
     }
 }
 
@@ -74,6 +75,7 @@ macro_rules! numbers {
 
 numbers!(u8, u32, u64, i64);
 
+/// Writes or reads one field for `records!`, with or without a tag.
 macro_rules! field {
     (write $value:expr, $out:ident) => {
         $value.write_fields($out)

@@ -1,7 +1,8 @@
 //! The rows of delayed events. Such an event has no position until the owner releases it.
 //!
-//! If it got its position when it was published, it would hold back every cursor, and the marks of
-//! actors would skip it.
+//! If it got its position when it was published, it would hold back the cursor of every consumer
+//! group. Actors would also skip it, because each remembers only the latest event that it has
+//! handled.
 
 use std::ops::Range;
 

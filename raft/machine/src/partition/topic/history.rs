@@ -1,5 +1,10 @@
-//! The history that a shard stores besides events and cursors: seeks, the names of a subscription
-//! for actors, and the origin of copies and dead letters.
+//! The history that a topic's shard stores besides events and cursors: seeks, the names of a
+//! subscription for actors, and the origin of copies and dead letters.
+//!
+//! A *seek* moves a consumer group's cursor, and may replay events. An actor's *mark* records the
+//! latest event of a subscription that it has handled, so that it skips repeats. Marks are stored
+//! under a name: keeping that name lets a renamed group continue, and changing it makes actors
+//! handle events again.
 
 use callboard_types::Timestamp;
 
@@ -106,8 +111,8 @@ impl GroupHistory {
     /// Returns the name that replaces the group's name in the key of this event's mark, or `None`
     /// if the group's events do not go to actors.
     ///
-    /// Only the events of a replay get new marks. So a later event has one mark, also in a window
-    /// from before the seek.
+    /// Only the events of a replay get new marks. So a later event has the same mark even if it is
+    /// delivered by state that the owner loaded before the seek.
     pub fn marks_name_at(&self, position: u64) -> Option<String> {
         let marks = &self.actors.as_ref()?.marks;
         let replay_revision = self
@@ -123,7 +128,8 @@ impl GroupHistory {
     /// Whether the last seek came after the entry with this revision, and gives the group this
     /// event again.
     pub fn replays_after(&self, revision: u64, position: u64) -> bool {
-        // A group of actors keeps its replay when a later seek moves it forward.
+        // A group of actors keeps its replay when a later seek moves it forward, so check that the
+        // replay is that of the last seek.
         let last_replay = self
             .replay
             .filter(|replay| self.actors.is_none() || replay.marks == Some(self.generation));

@@ -1,4 +1,7 @@
-//! The operations on a shard, and why one may be refused.
+//! The operations on a shard of a topic, and why one may be refused.
+//!
+//! A shard is a numbered sequence of events, with a cursor for each consumer group. The special
+//! shard `ShardKey::for_groups` has the registered groups of a pub/sub component instead.
 
 use std::time::Duration;
 
@@ -27,7 +30,7 @@ pub struct EventRecord {
 
 impl EventRecord {
     /// Returns the bytes that the event counts against a [`BacklogLimit`]: its content, plus 64 for
-    /// its row.
+    /// its row and 8 for each metadata entry.
     pub fn size(&self) -> usize {
         let metadata: usize = self
             .metadata
@@ -220,8 +223,8 @@ pub enum TopicOp {
         before: u64,
     },
     /// Records that the command's actor has had its turn for this event. The shard may be in any
-    /// partition: this operation changes only the actor's mark. See
-    /// [`TopicRejection::AlreadySeen`].
+    /// partition: this operation changes only the actor's mark, which names the latest event that
+    /// it has handled. See [`TopicRejection::AlreadySeen`].
     Seen {
         /// The name of the consumer group.
         group: String,

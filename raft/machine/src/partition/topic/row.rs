@@ -1,4 +1,4 @@
-//! The rows of a shard, and their state keys. Numbers in keys are 16 hexadecimal digits.
+//! The rows of a topic's shard, and their state keys. Numbers in keys are 16 hexadecimal digits.
 //!
 //! | key | row |
 //! |---|---|
@@ -25,8 +25,9 @@ use super::history::{ActorBinding, DeadLetterRecord, GroupHistory, StoredOrigin}
 use super::op::EventRecord;
 use super::terms::{CursorTerms, GroupTerms, RetainedEvents};
 
-/// How long an actor's mark is kept after its last change. An event is only redelivered until its
-/// acknowledgement is committed.
+/// How long an actor's mark, the record of the latest event that it has handled, is kept after its
+/// last change. It may expire because an event is only redelivered until its acknowledgement is
+/// committed.
 pub const MARK_TTL: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 /// The key of the [`ShardHead`].
@@ -134,7 +135,8 @@ impl ShardHead {
         self.bytes().saturating_sub(self.retained.bytes)
     }
 
-    /// The size of all events that may cause a refusal, in bytes: all but the retained ones.
+    /// The size of all events that count when a publish is checked against the backlog limit, in
+    /// bytes: all but the retained ones.
     pub fn backlog_bytes(&self) -> u64 {
         self.all_bytes().saturating_sub(self.retained.bytes)
     }
@@ -261,7 +263,8 @@ impl FailedAttempts {
     pub const INTERRUPTED: Timestamp = Timestamp(0);
 }
 
-/// The progress of one group in one shard. The owner's window limits the size of its maps.
+/// The progress of one group in one shard. Its maps stay small, because the owner only delivers
+/// within a limited window of events.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GroupProgress {
     /// The first position that is not acknowledged.
@@ -343,6 +346,7 @@ impl GroupProgress {
         }
 
         self.cursor = first;
+        // Also pass the acknowledged ranges that the cursor now reaches.
         while let Some(range) = self.acknowledged.first_entry()
             && *range.key() <= self.cursor
         {

@@ -1,4 +1,5 @@
-//! Retention of events, and the terms that govern where a consumer group starts and when it ends.
+//! Retention of events, and the terms (options) that govern where a consumer group starts and when
+//! it ends.
 
 use std::time::Duration;
 

@@ -1,9 +1,11 @@
 //! Binds groups to subscriptions for actors, so that a subscription keeps its position and its
-//! marks when its group is renamed.
+//! marks when its group is renamed. Marks record, for each actor, the latest event that it has
+//! handled.
 //!
-//! Groups with the same [`ActorBinding::target`] are names of one subscription. Each has a cursor
-//! and its own parked events, but an acknowledgement or a seek of one counts for all. When the last
-//! one leaves, the shard keeps the subscription's position.
+//! Groups with the same [`ActorBinding::target`] (a hash of the actor type, the method and the id
+//! expression) are names of one subscription. Each has a cursor and its own parked events, but an
+//! acknowledgement or a seek of one counts for all. When the last one leaves, the shard keeps the
+//! subscription's position.
 //!
 //! Two subscriptions of a shard never have the same marks: the faster one would hide events of the
 //! other.
@@ -60,8 +62,8 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             .iter()
             .position(has_target)
             .map(|index| unbound.remove(index));
-        // After a rollback, the group's progress is more recent than what it saved when it left
-        // this target.
+        // A group may return to a target that it had before, as after a rollback of the app. Its
+        // own progress is then more recent than what it saved when it left.
         let is_outdated = |vacated: &GroupProgress| {
             former_binding.is_some()
                 && vacated.cursor <= current.cursor
@@ -70,10 +72,12 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
 
         let mut progress = current.clone();
         if let Some(index) = joined.iter().position(has_target) {
+            // Another group has the target: share its progress.
             progress.clone_from(&joined[index]);
         } else if let Some(vacated) = vacated.filter(|vacated| !is_outdated(vacated)) {
+            // No group has the target now: resume where its last group stopped.
             progress = vacated;
-            // The group may have handled later events under another target.
+            // The group may have handled later events under a different target.
             progress.skip_to(current.cursor);
             self.put(UNBOUND_KEY.to_owned(), &unbound);
         } else if let Some(former_binding) = former_binding {
@@ -153,6 +157,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             return Ok(());
         };
 
+        // Record where the group has left. Keep all bound groups, and the latest former ones.
         binding.groups.retain(|(name, _)| name != group);
         let bound_count = bound_groups(&binding).len();
         binding

@@ -37,7 +37,8 @@ impl TopicDraft {
             return Ok(());
         };
 
-        // A replay has handled the event, or has made a later dead letter of it.
+        // No copy is needed if a later replay covers the event: the replay handles it, or makes a
+        // new dead letter of it.
         let is_replayed = source
             .read_progress(&group)?
             .history

@@ -1,5 +1,5 @@
-//! Stores, releases and purges a shard's delayed events. They count against its limit from their
-//! publish on, so a release only moves them.
+//! Stores, releases and purges a shard's delayed events. They count against the shard's backlog
+//! limit from their publish on, so a release only moves them.
 
 use callboard_types::Timestamp;
 

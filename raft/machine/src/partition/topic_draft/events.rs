@@ -1,4 +1,8 @@
-//! Appends events to a shard within its backlog limit, and reads, retains and deletes them.
+//! Appends events to a topic's shard within its backlog limit, and reads, retains and deletes them.
+//!
+//! A stored event is *waiting* while a consumer group needs it, and *retained* afterwards, for
+//! replays and later groups. Parked and delayed events are *pinned*: they count against the limit,
+//! but cannot be evicted.
 
 use std::time::Duration;
 
@@ -37,7 +41,8 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         let exceeds_capacity =
             |head: ShardHead| head.waiting() > max_events || head.waiting_bytes() > max_bytes;
         if exceeds_capacity(head) {
-            // The owner marks delivered events only once per second.
+            // The owner marks delivered events as retained only once per second, so catch up before
+            // refusing anything.
             let delivered = self.slowest_cursor()?;
             self.set_first_waiting(delivered)?;
         }
@@ -200,6 +205,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             .map_or(self.writes.head.next_offset, |stored| stored.offset))
     }
 
+    /// Marks the events before `before` as retained, as far as all groups have passed them.
     pub(super) fn retain(&mut self, before: u64, time: Duration) -> Result<(), T::Error> {
         let before = before.min(self.slowest_cursor()?);
         self.writes.head.retained.time = Some(time);
@@ -259,7 +265,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             return Ok(());
         }
 
-        let batch = self.read_batch(before)?.unwrap_or_default().0;
+        let EventBatch(batch) = self.read_batch(before)?.unwrap_or_default();
         let (removed, kept): (Vec<_>, Vec<_>) = batch
             .into_iter()
             .partition(|stored| stored.position < before);

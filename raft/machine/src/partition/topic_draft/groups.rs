@@ -1,5 +1,6 @@
 //! Changes a shard's consumer groups: their registrations, cursors, failed attempts and parked
-//! events.
+//! events (those that a group has given up on, kept for operators). The variants of `TopicOp`
+//! describe the operations.
 
 use callboard_types::Timestamp;
 
@@ -73,6 +74,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         Ok(())
     }
 
+    /// Acknowledges the events, and counts as dropped those that were not acknowledged before.
     pub(super) fn drop_events(&mut self, group: &str, positions: &[u64]) -> Result<(), T::Error> {
         let next = self.writes.head.next;
         let lag_before = self
@@ -123,7 +125,8 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         };
 
         if self.is_waiting(group, position)? {
-            // A replay may park an event a second time.
+            // A replay may park an event a second time. Remove the first copy, so that it counts
+            // once.
             self.unpark(group, position)?;
             self.prepare_outcomes(group, &[position])?;
         }

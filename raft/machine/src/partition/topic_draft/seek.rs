@@ -1,4 +1,8 @@
-//! Moves a group to another position, and keeps outcomes from before that move out of the shard.
+//! Moves a consumer group to a different position (a *seek*), and rejects the outcomes of
+//! deliveries from before that move.
+//!
+//! A subscription for actors may have several groups as its *names*, which move together (see
+//! `bindings`).
 
 use super::ShardEdit;
 use crate::partition::table::PartitionRows;
@@ -7,8 +11,9 @@ use crate::partition::topic::{GroupReplay, ParkedRecord, parked_key};
 impl<T: PartitionRows> ShardEdit<'_, T> {
     /// Moves all names of the group's subscription to `position`.
     ///
-    /// Actors get no event again unless the operator sets `applies_again`. Marks alone would not
-    /// ensure this: a subscription may have none, or may have had another expression.
+    /// Actors get no event again unless the operator sets `applies_again`. The actors' marks of
+    /// handled events would not ensure this alone: a subscription may have none, or may have chosen
+    /// its actors by a different expression.
     pub(super) fn seek(
         &mut self,
         group: &str,

@@ -9,19 +9,21 @@ use bytes::{Buf, Bytes};
 use callboard_base::simulated::{SimulatedDatagrams, SimulatedListener, SimulatedStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{Connection, Datagram, Pipe, Port, WINDOW_BYTES, host_at, state, wake};
+use super::{Connection, Datagram, Pipe, Port, SERVER, WINDOW_BYTES, host_at, state, wake};
 use crate::machine::{Host, now};
 
 #[derive(Debug)]
 pub struct SimListener {
     pub(super) key: (Host, u16),
+    /// Tells this listener from a later one on the same port, which `drop` must leave open.
     pub(super) id: u64,
     pub(super) ip: IpAddr,
 }
 
 impl SimulatedListener for SimListener {
     fn local_addr(&self) -> SocketAddr {
-        (self.ip, self.key.1).into()
+        let (_host, port) = self.key;
+        (self.ip, port).into()
     }
 
     fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<(Box<dyn SimulatedStream>, SocketAddr)> {
@@ -29,7 +31,7 @@ impl SimulatedListener for SimListener {
         next.map(|(id, client)| {
             let stream = SimStream {
                 id,
-                side: 1,
+                side: SERVER,
                 local: self.local_addr(),
             };
             (Box::new(stream) as Box<_>, client)
@@ -40,17 +42,15 @@ impl SimulatedListener for SimListener {
 impl Drop for SimListener {
     fn drop(&mut self) {
         let mut network = state();
-        if network
+        let is_still_bound = network
             .ports
             .get(&self.key)
-            .is_some_and(|port| port.id == self.id)
-        {
-            let waiting = network
-                .ports
-                .remove(&self.key)
-                .into_iter()
-                .flat_map(|port| port.queue);
-            waiting.for_each(|(id, _)| network.close(id, 1));
+            .is_some_and(|port| port.id == self.id);
+        if is_still_bound && let Some(port) = network.ports.remove(&self.key) {
+            // Close the connections that were never accepted.
+            for (id, _client) in port.queue {
+                network.close(id, SERVER);
+            }
         }
     }
 }
@@ -64,24 +64,28 @@ pub struct SimDatagrams {
 
 impl SimulatedDatagrams for SimDatagrams {
     fn local_addr(&self) -> SocketAddr {
-        (self.ip, self.key.1).into()
+        let (_host, port) = self.key;
+        (self.ip, port).into()
     }
 
     fn send_to(&self, datagram: &[u8], to: SocketAddr) {
         let mut network = state();
         let from = self.key;
-        let Some(host) = host_at(from.0, to) else {
+        let (from_host, _) = from;
+        let Some(host) = host_at(from_host, to) else {
             return;
         };
         network.update_digest(datagram);
 
+        // With jitter, a datagram may be lost (0 copies) or duplicated (2).
         let copies = if network.jitter.is_zero() || !network.rng.one_in(4) {
             1
         } else {
             network.rng.below(3)
         };
         for _ in 0..copies {
-            let key = (now() + network.delay(from.0, host), network.next_id());
+            let arrives_at = now() + network.delay(from_host, host);
+            let key = (arrives_at, network.next_id());
             network.datagrams.insert(
                 key,
                 Datagram {
@@ -110,6 +114,7 @@ impl Drop for SimDatagrams {
 #[derive(Debug)]
 pub struct SimStream {
     pub(super) id: u64,
+    /// `CLIENT` or `SERVER`. The stream writes to the pipe of `side` and reads that of `1 - side`.
     pub(super) side: usize,
     pub(super) local: SocketAddr,
 }
@@ -152,7 +157,9 @@ impl AsyncRead for SimStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let read = self.poll_arrived(cx, |pipe| {
-            while let Some(bytes) = pipe.arrived.front_mut().filter(|_| buffer.remaining() > 0) {
+            while buffer.remaining() > 0
+                && let Some(bytes) = pipe.arrived.front_mut()
+            {
                 let length = bytes.len().min(buffer.remaining());
                 buffer.put_slice(&bytes[..length]);
                 bytes.advance(length);

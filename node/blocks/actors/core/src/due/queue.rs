@@ -1,5 +1,6 @@
-//! The reminders that a due table has in memory, in due order, with only a few firings per actor
-//! in flight.
+//! The reminders that a due table has in memory, in due order, with only a few firings per actor in
+//! flight. The parent module explains the table, and the durable *index* from which it loads a
+//! *window* of reminders.
 //!
 //! Turns of an actor are serial, so an actor gets at most `running_per_actor` firings at a time,
 //! and no new one while `pending_per_actor` are running or wait for their next attempt. When a
@@ -195,12 +196,12 @@ impl FiringQueue {
         self.update_line(actor, |line| line.waiting = decrement(line.waiting));
     }
 
-    fn update_line(&mut self, actor: &ActorKey, change: impl FnOnce(&mut ActorLine)) {
-        change(
-            self.lines
-                .get_mut(actor)
-                .expect("an actor with a pending firing has a line"),
-        );
+    fn update_line(&mut self, actor: &ActorKey, update: impl FnOnce(&mut ActorLine)) {
+        let line = self
+            .lines
+            .get_mut(actor)
+            .expect("an actor with a pending firing has a line");
+        update(line);
         self.requeue_set_aside(actor);
         self.set_aside_blocked();
     }
@@ -297,7 +298,8 @@ impl FiringQueue {
         }
     }
 
-    /// Removes reminders that cannot be taken from the front of the queue.
+    /// Sets aside or leaves out the first reminders of the queue, until the first one belongs to an
+    /// actor that may begin a firing.
     fn set_aside_blocked(&mut self) {
         while let Some(first) = self.ready.first_entry() {
             let Some(line) = self.lines.get_mut(&first.key().id.actor) else {
@@ -322,9 +324,10 @@ impl FiringQueue {
             let total_aside = self.due_times.len() - self.ready.len();
             if line.aside.len() > self.max_aside_per_actor || total_aside > self.max_aside_total {
                 let (last, _) = line.aside.pop_last().expect("one was just set aside");
+                let (_, name) = &last;
                 self.due_times.remove(&ReminderId {
                     actor: id.actor,
-                    name: last.1.clone(),
+                    name: name.clone(),
                 });
                 line.left_out_from = Some(last);
             }

@@ -1,4 +1,5 @@
-//! Rate-limits scans of the index from its start, which the shell may request at any rate.
+//! Rate-limits scans of the durable reminder index from its start, which `DueTable::refire` may
+//! request at any rate.
 //!
 //! A *pass* ends when all firings are taken that were due at its beginning. The table then cools
 //! down, for longer the more rows it has read, and only then begins the next pass. So a backlog at
@@ -27,8 +28,8 @@ pub(super) struct RescanPace {
 
 impl RescanPace {
     pub fn count_rows(&mut self, rows: usize) {
-        self.cooldown = MAX_COOLDOWN
-            .min(self.cooldown + COOLDOWN_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX));
+        let added = COOLDOWN_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX);
+        self.cooldown = MAX_COOLDOWN.min(self.cooldown + added);
     }
 
     /// Returns when the next pass begins, or `None` if none is requested or one is still running.
@@ -38,8 +39,10 @@ impl RescanPace {
 }
 
 impl DueTable {
-    /// Ends the running pass and begins the next one, each if its time has come. The clock may have
-    /// been set back.
+    /// Ends the running pass and begins the next one, each if its time has come.
+    ///
+    /// Stored times are capped relative to `now`, so that a clock that was set back does not stall
+    /// the rescans.
     pub(super) fn pace_rescans(&mut self, now: Timestamp) {
         let cooldown_end = now.saturating_add(self.rescan.cooldown);
         if self

@@ -1,4 +1,5 @@
-//! Actor types whose handlers hang or are slow, so that their firings fill the table.
+//! Keeps an actor type whose reminder handlers hang or are slow from blocking other types, which it
+//! would do by filling the due table up to its limit of pending firings.
 //!
 //! When the table has been full for a while, it looks at the type with the most pending firings. If
 //! hardly any of them has ended meanwhile, the table *passes over* this type, so that other types
@@ -36,6 +37,7 @@ struct SlowType {
     pending: usize,
     /// The number of pending firings at which the type is readmitted.
     readmit_threshold: usize,
+    /// From then on, the type is also readmitted if its firings leave capacity for others.
     until: Timestamp,
 }
 
@@ -124,7 +126,9 @@ impl DueTable {
         let max_counted = self.limits.pending - self.limits.pending / 4;
         self.slow.passed_over.retain(|_, slow| {
             let is_readmitted = slow.until <= now && counted + slow.pending <= max_counted;
-            counted += if is_readmitted { slow.pending } else { 0 };
+            if is_readmitted {
+                counted += slow.pending;
+            }
             !is_readmitted
         });
 

@@ -1,5 +1,7 @@
-//! The types of the due table: the name of a reminder, its key in the index, its firings, and the
-//! limits of a table. Plain values; [`DueTable`](super::DueTable) decides with them.
+//! The plain values that [`DueTable`](super::DueTable) works with: the name of a reminder, its key
+//! in the durable index of due times, its firings, and the limits of a table.
+//!
+//! The table holds the earliest reminders of that index in memory. The parent module explains it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +27,7 @@ pub struct DueKey {
     pub id: ReminderId,
 }
 
-/// A reminder as the index and the effects show it.
+/// A reminder as a scan of the index, or the effect of an applied command, reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DueEntry {
     /// Its position in the index.
@@ -66,7 +68,8 @@ pub struct DueLimits {
     /// The number of reminders queued in memory; up to twice as many for a while. At least 1.
     pub window: usize,
     /// The limit on firings that are taken and not resolved, including those that wait for another
-    /// attempt. At the limit only further attempts are taken, until `slow_after`.
+    /// attempt. At the limit only retries of these firings are taken, unless a slow type is passed
+    /// over (`slow_after`).
     pub pending: usize,
     /// How long the table is full before a type whose firings do not end is passed over.
     /// [`take_due`](super::DueTable::take_due) checks this, so it must be called from time to time.
@@ -79,8 +82,8 @@ pub struct DueLimits {
     /// so that one actor whose reminders fail cannot use up the common limit. While so many wait
     /// for another attempt, the actor's other reminders wait, too. At least 1.
     pub pending_per_actor: usize,
-    /// The maximum number of parked actor types. At the limit [`park`](super::DueTable::park)
-    /// refuses.
+    /// The maximum number of actor types that are parked because they have no host. At the limit
+    /// [`park`](super::DueTable::park) refuses.
     pub parked_types: usize,
 }
 

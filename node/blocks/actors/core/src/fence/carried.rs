@@ -1,4 +1,4 @@
-//! Decides when the host may serve a read from the rows that came with a turn
+//! Decides when the host may serve a read from the actor's state rows that came with a turn
 //! ([`crate::carried_state`]).
 //!
 //! The owner reads the rows after the previous turn has ended. So they include every write whose
@@ -12,8 +12,9 @@
 //! | completed since the previous turn | are dropped: the response may have overtaken the dispatch |
 //! | any write has an unknown outcome | are dropped as long as the token lasts: the write may still be applied |
 //!
-//! Rows that are used end with the turn, with the first write in it, with their lease, and when the
-//! instance stops being live. The owner sends no rows with a call that may join a running turn.
+//! Rows that are used become invalid at the end of the turn, at the first write in it, when their
+//! lease expires, and when the instance stops being live. The owner sends no rows with a call that
+//! may join a running turn.
 
 use callboard_types::{ActorKey, FencingToken};
 use callboard_util::Instant;
@@ -84,7 +85,7 @@ impl ActivationFence {
         let Some(token) = instance.token else { return };
 
         // The end of an activation may have overtaken its first dispatch. The actor then lives on
-        // another host.
+        // another host, which may change its state, so the rows are dropped.
         if !instance.has_reached_app
             && self
                 .closed

@@ -1,5 +1,9 @@
 //! One actor in the activation fence: its instance in the app, or the entry that stays after its
 //! removal.
+//!
+//! The fence (the parent module) keeps an app from having two instances of an actor. It *seals* an
+//! instance that is *in doubt*, which means that its cached state may be outdated, and removes it
+//! by sending the app a `DELETE`.
 
 use callboard_types::{ActorKey, FencingToken, ReentrancyId};
 use callboard_util::Instant;
@@ -24,8 +28,8 @@ pub(super) enum InstanceState {
     /// A turn that was cut off still runs. The app gets no other instance before it ends, because
     /// the host could not tell the calls of the two apart. After that, this instance is sealed.
     CutOff,
-    /// The instance is not in the app. The entry keeps `highest`, because a dispatch with that
-    /// token waits.
+    /// The instance is not in the app. The entry keeps the highest token, because a dispatch with
+    /// that token waits.
     Vacant,
 }
 
@@ -45,12 +49,14 @@ impl InstanceState {
 /// A turn that was dispatched and has not ended.
 #[derive(Debug)]
 pub(super) struct TurnInFlight {
+    /// The serial number of the turn's `TurnPass`.
     pub(super) serial: u64,
     pub(super) chain: Option<ReentrancyId>,
     /// Whether the turn was sent, so that the app may have it.
     pub(super) sent: bool,
     /// Whether its drain time is over: the host does not wait for it, and refuses its writes.
     pub(super) is_cut_off: bool,
+    /// The state that came with the dispatch, from which the host may serve reads.
     pub(super) rows: TurnRows,
     /// Whether the app has read the state before `rows` were outdated.
     pub(super) has_read: bool,

@@ -5,7 +5,7 @@
 //! other change is *unplanned*: the former owner may not know yet that it is replaced. Hosts run
 //! its turns until their leases end, and some of these hosts may be unknown to the next owner. So
 //! the next owner waits until every lease must be over, even if all hosts that it knows have
-//! responded to its seal.
+//! responded to its *seal*, the request to refuse older epochs and to report their instances.
 //!
 //! A hand-over names one epoch and is valid for the next epoch only: if another node has owned the
 //! partition in between, that node's turns may still run.
@@ -22,8 +22,8 @@ use super::{ExpiredHosts, HostLeases, SealReport, SealedActivation};
 pub enum OwnershipChange {
     /// The former owner quiesced the partition and handed it over.
     Planned,
-    /// The former owner has failed or was cut off, or has not reported a hand-over. Its turns may
-    /// still run.
+    /// The former owner has failed or is unreachable, or has not reported a hand-over. Its turns
+    /// may still run.
     Unplanned,
 }
 
@@ -50,7 +50,7 @@ impl OwnershipChange {
 
 /// Returns the activations that survive a hand-over, by host: the latest of each actor, but none
 /// that may have ended while its host could not be reached. After a split, their tokens are those
-/// of the parent.
+/// of the parent partition.
 pub fn surviving_activations<'a>(
     sealed: &'a [(NodeId, SealReport)],
     former: Epoch,
@@ -66,6 +66,7 @@ pub fn surviving_activations<'a>(
 
             let number = activation.token.activation;
             let known = latest.get(&activation.actor).map(|(known, ..)| *known);
+            // `None` sorts first, so the number has to exceed whichever of the two exist.
             if Some(number) > known.max(last_ended) {
                 latest.insert(&activation.actor, (number, *host, activation));
             }

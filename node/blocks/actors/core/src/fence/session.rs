@@ -18,8 +18,8 @@
 //! instances are not in doubt yet, because this owner gives their actors to no other host: the next
 //! owner says which activations live on.
 //!
-//! The shell sends the pings and chooses their interval. With 200 ms and a lease of 600 ms, one
-//! ping may get lost. It may also send none: without pings the leases end, and that is always
+//! The server crate sends the pings and chooses their interval. With 200 ms and a lease of 600 ms,
+//! one ping may get lost. It may also send none: without pings the leases end, and that is always
 //! safe.
 //!
 //! Source: Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File
@@ -105,7 +105,7 @@ struct LeaseConfirmation {
 
 impl OwnerLeases {
     /// Creates a table without sessions. `last_number` is the highest number that an earlier
-    /// process of this node may have used. The wall-clock time is high enough.
+    /// process of this node may have used. The current wall-clock time can serve as that number.
     pub const fn new(config: SessionConfig, last_number: u64) -> Self {
         Self {
             config,
@@ -159,6 +159,7 @@ impl OwnerLeases {
         for partition in partitions {
             let mut until = until;
             match current.confirmed.get(&partition) {
+                // The lease still holds, or no hand-over has put off its lapse.
                 Some(known) if now < known.until || known.in_doubt_at == known.until => {
                     until = until.max(known.until)
                 }

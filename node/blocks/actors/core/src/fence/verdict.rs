@@ -1,4 +1,8 @@
-//! The inputs and verdicts of the activation fence.
+//! The inputs and verdicts of the activation fence, which keeps an app from having two instances of
+//! an actor.
+//!
+//! An instance whose cached state may be outdated is *in doubt*. The fence *seals* it, so that it
+//! gets no new turn, and has it removed by a `DELETE` to the app. See the parent module.
 
 use callboard_types::{ActorKey, FencingToken, ReentrancyId, WriteNumber};
 use callboard_util::Instant;
@@ -45,8 +49,8 @@ pub enum DispatchVerdict {
     Go {
         /// Names this turn in later calls of the fence.
         pass: TurnPass,
-        /// The app has no instance of the actor: write its name to the activation journal before
-        /// the dispatch.
+        /// Whether this dispatch creates the instance. If so, write the actor's name to the
+        /// activation journal first, so that a restarted node knows what the app may still have.
         record: bool,
     },
     /// There is no instance, and the dispatch does not open one: the owner must open another
@@ -59,7 +63,7 @@ pub enum DispatchVerdict {
     /// An older instance is still there, but another caller removes it, or a turn that was cut off
     /// has not ended: wait for that, then ask again.
     Sealed,
-    /// The limit is reached.
+    /// The app already has `FenceLimits::activations` instances.
     Full,
 }
 

@@ -1,15 +1,15 @@
-//! What ends or suspends more than one turn: deactivation, quiescence, the end of the epoch, and
-//! hand-over.
+//! Operations on the table of mailboxes that end or suspend more than one turn: deactivation,
+//! quiescence, the end of the epoch, and hand-over.
 //!
-//! A deactivation is a turn. It begins at once when the actor is at rest. Otherwise the activation
-//! is marked, and the deactivation begins when the running turn has ended, before all waiting
-//! calls. The caller gets it as a [`DeactivationTurn`] from the function that asked for it, or
-//! later from `finish`.
+//! A deactivation is a turn. It begins at once when the actor is *at rest*: it has no turn, waiting
+//! call or unresolved write. Otherwise the activation is marked, and the deactivation begins when
+//! the running turn has ended, before all waiting calls. The caller gets it as a
+//! [`DeactivationTurn`] from the function that asked for it, or later from `finish`.
 //!
-//! A quiesced table starts no turns. Running turns continue to their end, with their nested
-//! entries, and activations that are marked to end are deactivated. Calls that arrive wait in their
-//! actors' mailboxes under the usual limits, so they keep their order whether the table resumes or
-//! hands them over.
+//! A quiesced table starts no turns. Running turns continue to their end, with their *entries*, the
+//! reentrant calls within them, and activations that are marked to end are deactivated. Calls that
+//! arrive wait in their actors' mailboxes under the usual limits, so they keep their order whether
+//! the table resumes or hands them over.
 
 use std::sync::Arc;
 
@@ -93,7 +93,7 @@ impl Mailboxes {
         {
             let state = &self.slots[slot];
             if !state.is_at_rest() {
-                // `settle` enters it again when its turn or write has ended.
+                // `settle` puts the slot back into the idle queue when its turn or write has ended.
                 continue;
             }
 
@@ -203,10 +203,11 @@ impl Mailboxes {
         let end = self.slots.slot_bound();
         for index in from..from.saturating_add(max).min(end) {
             let state = self.slots.get(index);
-            if !state.is_some_and(|slot| {
+            let is_selected = state.is_some_and(|slot| {
                 slot.life
                     .is_some_and(|life| selects(&slot.actor, life.host))
-            }) {
+            });
+            if !is_selected {
                 continue;
             }
 
@@ -231,8 +232,8 @@ impl Mailboxes {
     /// Begins the deactivation of an activation at rest on `host`, to free its slot.
     ///
     /// Among the next 64 slots it takes the one whose last turn is the oldest: an exact order of a
-    /// million would cost too much. This is LRU by sampling, with a hand that goes round the table
-    /// as in the CLOCK algorithm.
+    /// million activations would cost too much. This is LRU by sampling, with a hand that goes
+    /// round the table as in the CLOCK algorithm.
     pub fn evict_one(&mut self, now: Instant, host: NodeId) -> Option<DeactivationTurn> {
         let end = self.slots.slot_bound();
         let sample = (0..end.min(EVICTION_SAMPLE)).map(|step| (self.clock_hand + step) % end);
@@ -244,7 +245,11 @@ impl Mailboxes {
         let least_recent = at_rest.min();
 
         self.clock_hand = (self.clock_hand + EVICTION_SAMPLE) % end.max(1);
-        let (_, slot) = least_recent.filter(|_| self.phase == EpochPhase::Open)?;
+        if self.phase != EpochPhase::Open {
+            return None;
+        }
+
+        let (_, slot) = least_recent?;
         Some(self.begin_deactivation(now, slot, EndReason::Crowded))
     }
 
@@ -257,8 +262,10 @@ impl Mailboxes {
     ) -> (Vec<(ActorKey, NodeId)>, Option<usize>) {
         let until = from.saturating_add(max).min(self.slots.slot_bound());
         let actor_and_host = |slot: &MailboxSlot| {
-            let life = slot.life.filter(|_| slot.is_at_rest())?;
-            Some((slot.actor.clone(), life.host?))
+            if !slot.is_at_rest() {
+                return None;
+            }
+            Some((slot.actor.clone(), slot.life?.host?))
         };
         let found = (from..until)
             .filter_map(|index| self.slots.get(index).and_then(actor_and_host))

@@ -1,9 +1,9 @@
 //! Turns that began under the previous epoch and continue under this one.
 //!
-//! An owner that hands its partition over lists its running entries ([`Mailboxes::end_all`]). The
-//! next owner puts them into its empty table before it serves. From then on they are ordinary
-//! entries: they hold the actor's lock, calls of their chain join them, and [`Mailboxes::finish`]
-//! ends them.
+//! An owner that hands its partition over lists its running *entries*, the calls within its turns
+//! ([`Mailboxes::end_all`]). The next owner puts them into its empty table before it serves. From
+//! then on they are ordinary entries: they hold the actor's lock, calls of their reentrancy chain
+//! join them, and [`Mailboxes::finish`] ends them.
 
 use callboard_types::{ActorKey, NodeId, ReentrancyId};
 use callboard_util::Instant;
@@ -46,12 +46,7 @@ impl Mailboxes {
     ) -> Result<TurnStart, TurnRefusal> {
         let slot = self.slot_for(entry.actor)?;
         let state = &mut self.slots[slot];
-        let joins_turn = state
-            .work
-            .holder
-            .as_ref()
-            .zip(entry.chain)
-            .is_some_and(|(turn, chain)| turn.has_chain(chain));
+        let joins_turn = matches!((&state.work.holder, entry.chain), (Some(turn), Some(chain)) if turn.has_chain(chain));
         if !joins_turn {
             if !state.is_at_rest() || state.life.is_some() {
                 return Err(TurnRefusal::TurnRunning);
@@ -78,8 +73,8 @@ impl Mailboxes {
 }
 
 impl ActivationStatus {
-    /// Why an inherited activation ends. If it may not write, its host need not wait for a turn
-    /// that still runs.
+    /// Returns why an inherited activation ends. One that may not write counts as moved, so that
+    /// its host does not wait for a turn that still runs.
     pub const fn end_reason(self) -> EndReason {
         if self.is_closed {
             EndReason::Moved

@@ -1,4 +1,4 @@
-//! What callers can read from a table: counts, running turns, activations.
+//! What callers can read from the table of mailboxes: counts, running turns, activations.
 //!
 //! The metadata endpoint, the metrics and the hand-over to the next owner use it.
 
@@ -35,7 +35,7 @@ impl MailboxCounts {
 /// A call that has not started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WaitingCall {
-    /// The id that the shell gave to the request.
+    /// The id that the caller of `admit` gave to the request.
     pub call: CallId,
     /// The actor in whose queue it waited.
     pub actor: ActorKey,
@@ -44,7 +44,7 @@ pub struct WaitingCall {
     pub kind: TurnKind,
 }
 
-/// One entry of a running turn.
+/// One entry of a running turn: the call that began the turn, or a reentrant call within it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunningEntry {
     /// The actor whose lock the turn holds.

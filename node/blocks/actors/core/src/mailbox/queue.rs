@@ -1,9 +1,9 @@
 //! The calls that wait for one actor, in the order in which they came.
 //!
-//! Calls wait in groups, one per call chain: a call whose chain already waits joins the group of
-//! that chain, and the calls of one group enter the turn together. A group leaves the queue when it
-//! is at the front and its turn begins, or when its last call has been cancelled. In both cases the
-//! other groups keep their order.
+//! Calls wait in groups, one per call chain (the calls with one reentrancy id): a call whose chain
+//! already waits joins the group of that chain, and the calls of one group enter the turn together.
+//! A group leaves the queue when it is at the front and its turn begins, or when its last call has
+//! been cancelled. In both cases the other groups keep their order.
 
 use std::collections::VecDeque;
 

@@ -8,9 +8,9 @@
 //! The id is not a secret and not checked: as in Dapr, a caller that sends the id of a running turn
 //! gets into it.
 //!
-//! Depth is the number of entries of one chain that are in one actor's turn at once. It is the
-//! length of the list of entries and not a separate counter: a refused entry was never in the list,
-//! so nothing has to be counted down.
+//! Depth is the number of *entries*, the calls of one chain that are in one actor's turn at once.
+//! It is the length of the list of entries and not a separate counter: a refused entry was never in
+//! the list, so nothing has to be counted down.
 
 use callboard_types::ReentrancyId;
 use smallvec::SmallVec;

@@ -1,8 +1,9 @@
-//! What the table knows about one actor.
+//! What the table of mailboxes knows about one actor.
 //!
 //! A slot exists as long as there is an activation, a turn, a waiting call, an unresolved write or
-//! a hold. When none of them is left, it is freed. Most actors are at rest, so a slot has memory
-//! for the others only while it needs them ([`SlotWork`]).
+//! a *hold*, which blocks the actor while a turn of an older epoch may still run. When none of them
+//! is left, it is freed. Most slots have only the activation, so the memory for the rest
+//! ([`SlotWork`]) is allocated only while it is needed.
 
 use std::ops::{Deref, DerefMut};
 
@@ -20,6 +21,7 @@ use crate::table::HasActorKey;
 pub(super) struct MailboxSlot {
     pub(super) actor: ActorKey,
     pub(super) config: MailboxTypeConfig,
+    /// The current activation, if the actor is active.
     pub(super) life: Option<ActivationLife>,
     pub(super) work: SlotWorkBox,
 }

@@ -2,6 +2,10 @@
 //!
 //! These are plain values. The enums are exhaustive, so the compiler finds each case that a caller
 //! does not handle.
+//!
+//! A *table* is the `Mailboxes` of one partition and epoch, and the *shell* is the server code that
+//! drives it. The *entries* of a turn are the call that began it and the reentrant calls that join
+//! it, which share a reentrancy id, the *chain*.
 
 use std::time::Duration;
 
@@ -105,11 +109,11 @@ pub enum RequestKind {
     Reminder,
     /// A tick of a timer.
     Timer,
-    /// A write from outside the app (actor delete, import). The actor must be at rest, and its
-    /// activation ends.
+    /// A write from outside the app (actor delete, import). The actor must have no turn, waiting
+    /// call or unresolved write, and its activation ends.
     Exclusive,
     /// An exclusive write that waits in the queue like a call: a restore must reach an actor that
-    /// is never at rest.
+    /// is always busy.
     Restore,
 }
 

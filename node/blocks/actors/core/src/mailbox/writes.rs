@@ -3,7 +3,7 @@
 //! A command that was proposed may take effect at any moment until it is applied, refused, or the
 //! epoch is over. A turn that starts meanwhile could read the state without it and see it appear
 //! later. So the next turn waits. The running turn, to which the command belongs, continues, and so
-//! do its nested entries.
+//! do its nested, reentrant calls.
 //!
 //! If the outcome of a write stays unknown, the activation ends, because the app's cached state may
 //! differ from what is stored. No turn starts until each write has its
@@ -44,8 +44,8 @@ impl Mailboxes {
             .is_some_and(|life| !life.closed)
     }
 
-    /// Refuses further writes of the activation, whose instance is gone while its exclusive turn
-    /// still has to write.
+    /// Refuses further writes of the activation. An exclusive turn (an actor delete or an import)
+    /// calls this once the app's instance is gone, before it makes its own write.
     pub fn close_writes(&mut self, actor: &ActorKey, activation: Activation) {
         if let Some(slot) = self.slots.find(actor)
             && let Some(life) = self.slots[slot]

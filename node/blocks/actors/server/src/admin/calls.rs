@@ -1,4 +1,5 @@
-//! Handlers that report current activity: turns, deliveries, waiting calls and active actors.
+//! Handlers of the cluster API that report current activity: turns, waiting calls, active actors,
+//! and *deliveries*, the events and jobs that apps are handling.
 //!
 //! The responses never have the span or the reentrancy id of a turn. With them, a reader could send
 //! calls that seem to come from that turn.
@@ -45,6 +46,7 @@ pub async fn running(admin: &ActorAdmin, request: ListCalls) -> Result<RunningCa
     .await;
 
     let delivering: usize = apps.responses.values().map(|app| app.running).sum();
+    // Deliveries have no actor type, so a filter by type excludes them all.
     apps.responses.retain(|_, app| {
         actor_type.is_none() && namespace.is_none_or(|name| name == app.namespace)
     });
@@ -150,13 +152,12 @@ pub async fn activations(
 ) -> Result<ActivationPage, ApiError> {
     let limit = request.limit.0;
     let from = match decode_cursor::<2>(request.after.as_deref())? {
-        Some([partition, slot]) => partition
-            .parse::<u32>()
-            .ok()
-            .zip(slot.parse::<usize>().ok()),
-        None => Some((0, 0)),
+        Some([partition, slot]) => (
+            partition.parse::<u32>().map_err(|_| invalid_cursor())?,
+            slot.parse::<usize>().map_err(|_| invalid_cursor())?,
+        ),
+        None => (0, 0),
     };
-    let from = from.ok_or_else(invalid_cursor)?;
 
     let query = LiveActivationsQuery {
         namespace: request.namespace,
@@ -167,8 +168,8 @@ pub async fn activations(
     };
     let gathered = admin.queries.query_all(&query).await;
 
-    // The page ends where the first node has stopped. That node may have more actors after that
-    // position.
+    // The page ends at the earliest position where a node has stopped listing. That node may have
+    // more actors after it, which a longer page would skip.
     let stopped_at = gathered
         .responses
         .values()
@@ -186,17 +187,15 @@ pub async fn activations(
         );
     }
 
-    let end = stopped_at
-        .into_iter()
-        .chain(found.keys().nth(limit).copied())
-        .min();
+    let first_beyond_limit = found.keys().nth(limit).copied();
+    let end = stopped_at.into_iter().chain(first_beyond_limit).min();
     let page = found
         .into_iter()
         .take_while(|(position, _)| end.is_none_or(|end| *position < end));
     let mut actors: Vec<_> = page
         .map(|(_, (owner, actor))| active_actor(admin, owner, actor))
         .collect();
-    // Actors with a running turn come first.
+    // Actors with a running turn come first, the longest-running one at the top.
     actors.sort_by_key(|actor| {
         std::cmp::Reverse(actor.method.is_some().then_some(actor.last_turn_ms))
     });
@@ -276,6 +275,7 @@ pub async fn activation(admin: &ActorAdmin, request: GetActivation) -> Result<Li
 /// one.
 fn cycle_members(survey: &CallSurvey) -> BTreeMap<LiveCallId, CycleCertainty> {
     let mut members = BTreeMap::new();
+    // Certain cycles are listed first, so in reverse order they overwrite the suspected ones.
     for cycle in survey.cycles.iter().rev() {
         members.extend(
             cycle

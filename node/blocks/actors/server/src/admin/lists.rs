@@ -1,4 +1,5 @@
-//! Lists the stored actors and reminders of all namespaces. It never activates an actor.
+//! Lists the stored actors and reminders of all namespaces, for the cluster API. It never activates
+//! an actor.
 
 use callboard_admin::data::{
     GivenUpFiring, ReminderListing, RemindersAnswer, StoredActorLine, StoredActorPage,
@@ -25,7 +26,7 @@ use crate::{Error, GatheredRows};
 
 /// How many namespaces are read for one page of actors.
 const MAX_NAMESPACES_PER_PAGE: usize = 100;
-/// How many dropped firings a page lists.
+/// How many dropped firings a page lists. These are firings that were given up without succeeding.
 const MAX_DROPPED_PER_PAGE: usize = 1_000;
 
 /// Lists one page of the actors that have state or reminders.
@@ -71,7 +72,10 @@ async fn actors_after(
     for _ in 0..MAX_NAMESPACES_PER_PAGE {
         let is_full =
             rows.len() >= limit || rows.iter().map(ActorRow::size).sum::<usize>() >= PAGE_BYTES;
-        let Some(from) = next.clone().filter(|_| !is_full) else {
+        if is_full {
+            break;
+        }
+        let Some(from) = next.clone() else {
             break;
         };
 
@@ -87,7 +91,11 @@ async fn actors_after(
             .scan_actors(filter, after, limit - rows.len())
             .await?;
 
-        let last = found.last().filter(|_| more).map(|row| row.actor.clone());
+        let last = if more {
+            found.last().map(|row| row.actor.clone())
+        } else {
+            None
+        };
         rows.extend(found);
         if last.is_some() || only_namespace.is_some() {
             return Ok((rows, last));
@@ -109,7 +117,7 @@ async fn next_namespace(
     let first = state
         .into_iter()
         .map(|row| row.actor)
-        .chain(reminders.into_iter().map(|row| row.0))
+        .chain(reminders.into_iter().map(|(actor, ..)| actor))
         .min();
     Ok(first.map(|actor| ActorKey::new(app_namespace(&actor.namespace), "", "")))
 }

@@ -1,4 +1,5 @@
-//! Resolves the namespace of a request. `requested` is its parameter `namespace`.
+//! Resolves the namespace of a request to the cluster API, so that an operator needs to name one
+//! only if the choice is ambiguous. `requested` is the request's parameter `namespace`.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +40,8 @@ pub(super) fn namespace_for_type(
 ///
 /// # Errors
 ///
-/// The requested namespace has a NUL, or none is requested and the choice is ambiguous.
+/// The requested namespace has a NUL, which marks the internal namespaces of the state API, or none
+/// is requested and the choice is ambiguous.
 pub fn choose_namespace(
     actors: &Actors,
     requested: Option<&str>,

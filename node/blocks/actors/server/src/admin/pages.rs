@@ -1,4 +1,5 @@
-//! The pages of lists: their bounds, and the cursors with which a client continues.
+//! The pages of the cluster API's lists: their bounds, and the cursors with which a client
+//! continues.
 
 use callboard_admin::parameters::PageLimit;
 use callboard_handler::cursor::{decode_cursor, encode_cursor};
@@ -24,8 +25,9 @@ pub fn bounds(limit: usize) -> ResponseBounds {
     }
 }
 
-/// Encodes a scan position as a cursor. The fourth part says whether it is in a bucket of the state
-/// API.
+/// Encodes a scan position as a cursor. The fourth part says whether the position is in a *bucket*:
+/// keys of the state API, which are stored like an actor, under an internal variant of the
+/// namespace.
 pub fn encode_position((actor, key): &ScanPosition) -> String {
     let is_in_store = is_bucket_namespace(&actor.namespace) && !actor.is_companion();
     let kind = if is_in_store { "store" } else { "actor" };

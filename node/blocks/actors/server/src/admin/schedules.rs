@@ -1,4 +1,6 @@
-//! Reminders and jobs for operators: what fires next, what was dropped, fire and delete.
+//! Reminders and jobs for operators: what fires next, what was dropped, fire and delete. A firing
+//! is *dropped* when it is given up without having succeeded. Jobs are stored as reminders of a
+//! reserved actor type for each app.
 //!
 //! A request that fires or deletes handles one page, so that it ends in time however many reminders
 //! a type has.
@@ -335,12 +337,13 @@ async fn dropped_page(
         .await
         .map_err(read_failed)?;
 
-    // A reminder that was registered again may have dropped a firing of the same number before.
+    // A reminder that was registered again may have dropped a firing of the same number before. If
+    // the request names one firing, only the latest of those is returned.
     let is_single_firing = occurrence.is_some() && filter.id.is_some() && filter.name.is_some();
     let more = rows.len() > limit && !is_single_firing;
     rows.truncate(if is_single_firing { 1 } else { limit });
 
-    let last = rows.last().filter(|_| more);
+    let last = if more { rows.last() } else { None };
     let last = last.map(|last| DueCursor {
         due: last.dropped_at,
         actor: last.actor.clone(),
@@ -373,7 +376,7 @@ fn decode_time_cursor(after: Option<&str>) -> Result<Option<DueCursor>, ApiError
     }))
 }
 
-/// Describes a reminder or job without its data, which a reader must not see.
+/// Describes a reminder or job without its data, which a user with read-only access must not see.
 pub(super) fn schedule_line(
     admin: &ActorAdmin,
     actor: &ActorKey,

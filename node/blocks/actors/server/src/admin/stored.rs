@@ -84,15 +84,17 @@ pub async fn actor(admin: &ActorAdmin, request: GetActor) -> Result<StoredActor,
     };
     let reminders = reminders.map_err(read_failed)?;
 
+    let next = if more {
+        rows.last().map(|row| encode_cursor(&[row.key.as_str()]))
+    } else {
+        None
+    };
     Ok(StoredActor {
         namespace: actor.namespace.to_string(),
         actor_type: actor.actor_type.to_string(),
         id: actor.actor_id.to_string(),
         state: rows.iter().map(state_line).collect(),
-        next: rows
-            .last()
-            .filter(|_| more)
-            .map(|row| encode_cursor(&[row.key.as_str()])),
+        next,
         reminders: reminders
             .iter()
             .take(max_reminders)
@@ -124,7 +126,8 @@ pub async fn call(
     )?;
     let method = method::normalize(&request.method).map_err(ApiError::bad_request)?;
 
-    // The router would wait for a host of a misspelled type.
+    // Fail at once for an unknown type, which is probably misspelled: the router would wait for a
+    // host of it.
     let has_host = !admin
         .view
         .borrow()

@@ -12,11 +12,13 @@ use crate::Actors;
 pub struct ActorApi {
     pub(super) node: HandlerContext,
     pub(crate) actors: Actors,
+    /// Admits calls within the node's limit on concurrent calls.
     pub(super) calls: Arc<CallShares>,
 }
 
 impl ActorApi {
-    /// Creates the API. It shares `calls` with service invocation, because both have one limit.
+    /// Creates the API. `calls` must be the same as for service invocation, because both kinds of
+    /// calls count against one limit.
     pub fn new(node: HandlerContext, actors: Actors, calls: Arc<CallShares>) -> Self {
         Self {
             node,

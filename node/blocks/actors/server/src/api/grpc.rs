@@ -35,7 +35,7 @@ use http::{HeaderMap, Response, Version};
 
 use super::context::ActorApi;
 use super::operations;
-use super::operations::transaction::{Error as Unfit, TTL, expiry_from_ttl};
+use super::operations::transaction::{Error as TransactionError, TTL, expiry_from_ttl};
 use super::route::ActorRpc;
 use crate::WriteSource;
 
@@ -151,7 +151,8 @@ fn actor_headers(
     let mut headers = HeaderMap::try_with_capacity(message_metadata.len() + RESERVED_HEADERS)
         .map_err(|_| ApiError::new(ApiCode::BadRequest, "the request has too much metadata"))?;
 
-    // The metadata of the gRPC call is not passed on to the actor, except for the trace.
+    // The metadata of the gRPC call is not passed on to the actor, except for the trace and the
+    // idempotency key.
     for name in [TRACEPARENT, TRACESTATE, BAGGAGE] {
         if let Some(value) = metadata.get(&name) {
             headers.insert(name, value.clone());
@@ -169,8 +170,8 @@ fn actor_headers(
     }
 
     for (name, value) in message_metadata {
-        // Metadata that is not a valid header is dropped, except for the idempotency key: without
-        // it, the call could run twice.
+        // Metadata that is not a valid header is dropped. An invalid idempotency key fails the call
+        // instead: without the key, the call could run twice.
         let is_idempotency_key = key_headers
             .iter()
             .any(|header| name.eq_ignore_ascii_case(header.as_str()));
@@ -211,12 +212,12 @@ async fn save_state(
 ) -> Result<(), ApiError> {
     let actor = actor_key(api, &request.actor_type, &request.actor_id)?;
     let now = clock::wall();
-    let ops: Result<Vec<_>, Unfit> = request
+    let ops: Result<Vec<_>, TransactionError> = request
         .operations
         .into_iter()
         .map(|row| to_actor_op(row, now))
         .collect();
-    if let Err(Unfit::Unsupported(operation)) = &ops {
+    if let Err(TransactionError::Unsupported(operation)) = &ops {
         let reason = format!("operation type {operation} not supported");
         return Err(ApiError::new(ApiCode::ActorStateTransactionSave, reason)
             .with_grpc(GrpcCode::Unimplemented));
@@ -225,10 +226,13 @@ async fn save_state(
     operations::state::save(api, &actor, source, ops, now).await
 }
 
-fn to_actor_op(row: TransactionalActorStateOperation, now: Timestamp) -> Result<ActorOp, Unfit> {
+fn to_actor_op(
+    row: TransactionalActorStateOperation,
+    now: Timestamp,
+) -> Result<ActorOp, TransactionError> {
     let key = || {
         if row.key.is_empty() {
-            Err(Unfit::NoKey)
+            Err(TransactionError::NoKey)
         } else {
             Ok(row.key.clone())
         }
@@ -241,10 +245,10 @@ fn to_actor_op(row: TransactionalActorStateOperation, now: Timestamp) -> Result<
                 .as_ref()
                 .map(|value| Bytes::copy_from_slice(&value.value))
                 .unwrap_or_default();
-            let expires_at = row
-                .metadata
-                .get(TTL)
-                .map_or(Ok(None), |ttl| expiry_from_ttl(ttl, now))?;
+            let expires_at = match row.metadata.get(TTL) {
+                Some(ttl) => expiry_from_ttl(ttl, now)?,
+                None => None,
+            };
             Ok(ActorOp::Upsert {
                 key: key()?,
                 value,
@@ -252,7 +256,7 @@ fn to_actor_op(row: TransactionalActorStateOperation, now: Timestamp) -> Result<
             })
         }
         "delete" => Ok(ActorOp::Delete { key: key()? }),
-        _unknown => Err(Unfit::Unsupported(row.operation_type)),
+        _unknown => Err(TransactionError::Unsupported(row.operation_type)),
     }
 }
 

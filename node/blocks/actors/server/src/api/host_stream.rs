@@ -30,13 +30,13 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::context::ActorApi;
 
-/// The share of the compute pool for the app's responses, so that they never wait behind its
-/// requests.
+/// The name under which the app's responses are decoded in the compute pool. The pool is divided by
+/// such names, so the responses never wait behind the app's requests.
 const RESPONSES_USER: &str = "actor-answers";
 
 /// Reads the app's initial message, and hands the stream to the app channel.
 pub async fn subscribe(api: &ActorApi, body: Body) -> Response<Body> {
-    // The stream would delay the shutdown like a call.
+    // Refuse a new stream while the node stops: it would delay the shutdown like a running call.
     if *api.node.phase.borrow() == NodePhase::Draining {
         return unary::status_response(GrpcStatus::new(Code::Unavailable, "the node is stopping"));
     }
@@ -88,6 +88,7 @@ pub async fn subscribe(api: &ActorApi, body: Body) -> Response<Body> {
         }
     };
 
+    // The app's responses must not fail because requests have filled the node's body memory.
     let mut messages = messages.uncounted();
     let tasks = api.node.tasks.clone();
     api.node
@@ -161,7 +162,8 @@ fn settings_json(
         ("drainOngoingCallTimeout", drain),
     ] {
         if let Some(duration) = duration {
-            // The parser replaces a negative duration by the default.
+            // A negative duration does not convert. It is passed on as it is, and the parser
+            // replaces it by the default.
             let text =
                 Duration::try_from(duration).map_or_else(|_| duration.to_string(), format_go);
             settings.insert(name.to_owned(), text.into());

@@ -95,7 +95,8 @@ impl ActorApi {
         request: Request<Body>,
     ) -> Response<Body> {
         let method = request.uri().path().trim_matches('/').to_owned();
-        // A client may have chosen the id.
+        // An external client may have chosen the id, which becomes part of the path that the app
+        // gets.
         if let Err(error) = path_readings::check_external_id(&id) {
             return ApiError::bad_request(error).into_response();
         }
@@ -149,8 +150,8 @@ async fn read_body(api: &ActorApi, request: Request<Body>) -> Result<Bytes, ApiE
     body.map_err(|error| ApiError::from_body_error(error, ApiError::malformed))
 }
 
-/// Reads a reminder or a timer from the body of a request. As in Dapr, errors in the body come
-/// before those in the name.
+/// Reads a reminder or a timer from the body of a request. As in Dapr, errors in the body are
+/// reported before those in the name.
 async fn read_registration<T>(
     api: &ActorApi,
     request: Request<Body>,

@@ -14,7 +14,8 @@ use crate::{Actors, PartitionOwners};
 impl ActorApi {
     /// Returns the gauges of the actors that `owners` own, and of those that this node's app hosts.
     ///
-    /// `owners` are those of the shared store while this process holds it.
+    /// `owners` is a parameter because this process may hold the *shared store*, the storage for
+    /// all nodes of a machine. The caller then passes the owners of that store.
     pub fn computed_metrics(&self, owners: &PartitionOwners) -> Vec<MetricFamily> {
         let all = owners.all();
         let sum = |count: fn(MailboxCounts) -> usize| {

@@ -1,5 +1,8 @@
-//! The operations of the actors API. They check names, call [`Actors`](crate::Actors),
-//! and turn its errors into API errors.
+//! The operations of the actors API, shared by HTTP and gRPC. They check names, call
+//! [`Actors`](crate::Actors), and turn its errors into API errors.
+//!
+//! `call` invokes methods; `state`, `reminders` and `timers` handle an actor's data. `transaction`
+//! parses state transactions, and `errors` has Dapr's codes and texts.
 
 mod call;
 pub mod errors;
@@ -37,8 +40,9 @@ pub fn actor(
     Ok(actor)
 }
 
-/// Identifies the source of a write from the context of its request. Each request has a
-/// `traceparent` by now, so only its extension [`TraceContext`] tells whether it came with one.
+/// Identifies the source of a write from the context of its request. The node has added a
+/// `traceparent` to each request by now, so only its extension [`TraceContext`] tells whether it
+/// came with one.
 pub fn write_source(headers: &HeaderMap, extensions: &Extensions) -> WriteSource {
     let caller_trace = extensions
         .get::<TraceContext>()
@@ -58,7 +62,7 @@ fn check_reserved(actor_type: &str) -> Result<(), ApiError> {
     Err(ApiError::new(ApiCode::ActorTypeReserved, message))
 }
 
-/// Checks that this node's app hosts the actor's type. The state of an actor belongs to those apps.
+/// Checks that this node's app hosts the actor's type. Only such apps may use the actor's state.
 async fn check_host(api: &ActorApi, actor: &ActorKey) -> Result<(), ApiError> {
     if api.actors.is_active(actor) || Box::pin(api.actors.hosts_actor(actor)).await {
         return Ok(());

@@ -128,8 +128,12 @@ impl DaprRoute for ActorRoute {
     }
 
     fn find_verbatim(method: &Method, path: &str) -> Result<Option<Self>, RouteError> {
-        // The type, the id and `state` precede a key.
-        strip_keyed_prefix(path, "actors/", 3).map_or(Ok(None), |rest| match_actor(method, rest))
+        // A state key is matched in the uncleaned path, because its slashes and dots belong to it.
+        // Three names precede it: the type, the id and `state`.
+        match strip_keyed_prefix(path, "actors/", 3) {
+            Some(rest) => match_actor(method, rest),
+            None => Ok(None),
+        }
     }
 
     fn class(&self) -> &'static RequestClass {
@@ -183,6 +187,7 @@ impl DaprRoute for ActorRoute {
     }
 
     fn reads_trace(&self, trace: &TraceContext) -> bool {
+        // The caller's trace tells which turn a write comes from.
         trace.parent.is_some() && !self.is_call()
     }
 

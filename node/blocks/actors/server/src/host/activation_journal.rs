@@ -11,9 +11,9 @@
 //! writes the file after it has released that lock, and before it does anything else. So the queue
 //! has at most a few steps for each thread.
 //!
-//! A rewrite has small steps, too. Each change copies some slots of the fence into a second file,
-//! and its own line goes into both files. After the last slot, the second file replaces the first.
-//! So the first is always accurate.
+//! A rewrite has small steps, too. Each change copies some slots of the *fence*, the host's table
+//! of the app's instances, into a second file, and its own line goes into both files. After the
+//! last slot, the second file replaces the first. So the first is always accurate.
 //!
 //! If the file cannot be written, the node logs an error and continues without it. Stored data does
 //! not depend on it.
@@ -113,11 +113,8 @@ impl ActivationJournal {
             current: None,
             next: None,
         };
-        if is_private
-            && is_intact
-            && !text.is_empty()
-            && lines <= 2 * fence.len() + REWRITE_SLACK_LINES
-        {
+        let is_compact = lines <= 2 * fence.len() + REWRITE_SLACK_LINES;
+        if is_private && is_intact && !text.is_empty() && is_compact {
             files.current = Some(OpenOptions::new().append(true).open(&files.path)?);
         } else {
             let mut rewrite = JournalRewrite::default();
@@ -184,7 +181,8 @@ impl ActivationJournal {
         self.must_write = true;
 
         let mut steps = self.queue.steps.lock();
-        // A rewrite itself adds a line for each of its steps, even if all slots are free.
+        // The threshold allows for the line that is appended with each step of a rewrite. Otherwise
+        // a fence with many free slots would be rewritten over and over.
         if self.rewrite.is_none()
             && self.lines > 2 * (fence.len() + fence.slots() / SLOTS_PER_STEP) + REWRITE_SLACK_LINES
         {
@@ -221,8 +219,9 @@ impl JournalRewrite {
 
 impl Drop for JournalWrite {
     fn drop(&mut self) {
-        let mut files = self.0.files.lock();
-        let steps = std::mem::take(&mut *self.0.steps.lock());
+        let queue = &self.0;
+        let mut files = queue.files.lock();
+        let steps = std::mem::take(&mut *queue.steps.lock());
         for step in steps {
             if let Err(error) = files.apply(step) {
                 tracing::error!(
@@ -351,7 +350,7 @@ fn parse_line(text: &[u8], last: &ActorKey) -> Option<(char, ActorKey)> {
         )
     };
 
-    // A name with escapes cannot be read in place.
+    // Borrow the names from the line if possible. A name with JSON escapes needs an owned string.
     let plain = serde_json::from_str(parts).map(key);
     let actor = plain.or_else(|_| {
         serde_json::from_str::<[String; 3]>(parts)

@@ -1,4 +1,8 @@
-//! The handle of the host: it runs jobs in the app, and reports on its instances.
+//! The handle of the host: it runs jobs in the app, and reports on the actor instances there.
+//!
+//! Most methods lock and consult the *fence* (`ActivationFence`), which keeps the app from having
+//! two instances of an actor, and refuses the turns and writes of stale ones. Running a turn is in
+//! `dispatch`.
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
@@ -176,7 +180,7 @@ impl ActorHost {
             .and_then(|hosted| hosted.types.get(actor_type).copied())
     }
 
-    /// Runs a job in the app. Fails if the node has got another app in the meantime.
+    /// Runs a job in the app. Fails if the node now serves an app other than `app_id`.
     pub(crate) async fn run_job(
         &self,
         app_id: &str,
@@ -244,8 +248,8 @@ impl ActorHost {
         &self.inner.instances.handlers
     }
 
-    /// The number of the actor's instance in the app. Each new instance of the actor gets another
-    /// one.
+    /// The number of the actor's instance in the app. Each new instance of the actor gets a
+    /// different one.
     pub(crate) fn instance_number(&self, actor: &ActorKey) -> Option<u64> {
         self.table().fence.instance_number(actor)
     }
@@ -285,7 +289,8 @@ impl ActorHost {
         }
     }
 
-    /// Records the end of the write that got this token. The caller still holds the lock.
+    /// Records the end of the write that got this token. The caller still holds the actor's write
+    /// lock.
     pub(crate) fn finish_write(
         &self,
         actor: &ActorKey,
@@ -364,7 +369,7 @@ impl ActorHost {
         self.table().fence.needs_leases(session)
     }
 
-    /// Updates the table if the app's process has ended.
+    /// Brings the table up to date if the app's process has ended. Locking the table does that.
     pub(crate) fn refresh(&self) {
         drop(self.table());
     }

@@ -1,4 +1,5 @@
-//! Runs one request of a turn in the app, if the activation fence admits it.
+//! Runs one request of a turn in the app, if the activation fence admits it. The fence keeps the
+//! app from having two instances of an actor, and gives each admitted request a *pass*.
 //!
 //! An in-flight request is a value that reports its end to the fence when it is dropped. So
 //! neither a panic nor a shutdown leaves an actor blocked.
@@ -39,6 +40,7 @@ const MIN_RESIDENT_ACTORS: usize = 1_000;
 /// One request of a turn, on its way to the app.
 pub(crate) struct TurnDispatch {
     pub token: FencingToken,
+    /// Whether the request may create the actor's instance in the app.
     pub opens: bool,
     pub chain: Option<ReentrancyId>,
     pub idle_deadline: Instant,
@@ -46,9 +48,10 @@ pub(crate) struct TurnDispatch {
     pub session: Option<SessionId>,
     /// The tick of a timer that asked for the turn.
     pub tick: Option<TickRef>,
-    /// Whether the owner holds the turn's writes until its end.
+    /// Whether the owner buffers the turn's writes in an output gate until the turn ends.
     pub is_gated: bool,
-    /// The state that has come from an owner on another node.
+    /// The actor's state, which an owner on another node has sent along to save the app's reads a
+    /// round trip.
     pub state: Option<Box<CarriedState>>,
     pub call: AppCall,
 }
@@ -70,6 +73,8 @@ impl ActorHost {
     ) -> Result<Response<Bytes>, Error> {
         self.check_gated(actor, &turn)?;
 
+        // The ingress sets this header on calls that must not reach the methods that receive
+        // events.
         let has_closed_header = turn
             .call
             .headers
@@ -145,7 +150,8 @@ impl ActorHost {
         Ok(response)
     }
 
-    /// Refuses a turn without a gate if its type commits at the end of a turn.
+    /// Refuses a turn whose writes the owner does not buffer, if its type commits at the end of a
+    /// turn.
     fn check_gated(&self, actor: &ActorKey, turn: &TurnDispatch) -> Result<(), Error> {
         if !turn.is_gated
             && self
@@ -207,12 +213,14 @@ impl ActorHost {
     }
 
     /// Whether the timer of a tick still exists. The timer may be on the node that hosted the actor
-    /// before, and the actor may have created it again here.
+    /// before, and the actor may have created it again here. In that case the newer timer wins, and
+    /// an older local one is removed.
     fn accept_tick(&self, actor: &ActorKey, tick: &TickRef) -> bool {
         let timers = &self.inner.timers;
-        match tick.node == self.inner.node {
-            true => timers.is_current(actor, &tick.name, tick.instance, tick.occurrence),
-            false => timers.yield_to_newer(actor, &tick.name, tick.instance),
+        if tick.node == self.inner.node {
+            timers.is_current(actor, &tick.name, tick.instance, tick.occurrence)
+        } else {
+            timers.yield_to_newer(actor, &tick.name, tick.instance)
         }
     }
 }
@@ -228,9 +236,11 @@ fn turn_callback(tick: Option<&TickRef>, call: &AppCall) -> Option<Callback> {
     }
 }
 
-/// Waits for the end of an actor's previous instance, no longer than for a turn. The first wait of
-/// a request sets `until`. A handler that a move has cut off may itself wait for this request, and
-/// no mailbox shows that.
+/// Waits for the end of an actor's previous instance, no longer than a call waits for its turn. The
+/// first wait of a request sets `until`.
+///
+/// The limit breaks a deadlock that no mailbox shows: a handler of that instance, cut off by a
+/// move, may itself wait for this request.
 async fn wait_for_previous<T>(
     until: &mut Option<Instant>,
     ended: impl Future<Output = T>,
@@ -278,7 +288,7 @@ impl RequestDelivery {
     }
 }
 
-/// A turn's request that the fence has admitted. It ends with [`finished`](Self::finish), or when
+/// A turn's request that the fence has admitted. It ends with [`finish`](Self::finish), or when
 /// a panic or the node's shutdown drops it.
 struct InFlightTurn {
     instances: Arc<HostedInstances>,
@@ -301,10 +311,9 @@ impl InFlightTurn {
         // For a reminder, an app that has ended differs from an app that does not respond: only the
         // second uses up an attempt. The end of the app is noticed a moment after its connections
         // break, so remember how the app was before.
-        let app = call
-            .headers
-            .has_rare(&OCCURRENCE)
-            .then(|| (instances.view.borrow().clone(), instances.view.clone()));
+        let is_reminder = call.headers.has_rare(&OCCURRENCE);
+        let app_before =
+            is_reminder.then(|| (instances.view.borrow().clone(), instances.view.clone()));
 
         let fence_allows = || {
             self.pass
@@ -349,7 +358,7 @@ impl InFlightTurn {
         let result = result.map(|response| self.mark_read(response));
         self.finish(RequestDelivery::from_result(&result));
 
-        let result = match (result, app) {
+        let result = match (result, app_before) {
             (Err(AppError::Lost(_)), _) if has_shut_down => return Err(Error::Cut),
             (Err(AppError::Lost(reason)), Some((before, app))) => {
                 Err(Box::pin(classify_lost_connection(reason, &before, app)).await)

@@ -1,5 +1,6 @@
 //! A file that lists the handlers that run in the app. The node's next process reads it, to know
-//! its orphans.
+//! its *orphans*: handlers that may still run and write, although no node waits for their
+//! responses.
 //!
 //! The file is an array of records of 64 bytes, each with a checksum: a header, and then one record
 //! for each slot of the [`HandlerTable`](callboard_actors_core::handlers::HandlerTable). A turn
@@ -44,8 +45,8 @@ const FAILED: u8 = 16;
 /// The content of the file that an earlier process has left.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RecordedHandlers {
-    /// The file is valid. The state of a handler is `Running` if it may still run. `last_written`: the
-    /// time since boot of the last change.
+    /// The file is valid. The state of a handler is `Running` if it may still run. `last_written`:
+    /// the time since boot of the last change.
     Listed {
         handlers: Vec<AppHandler>,
         last_written: Duration,
@@ -124,6 +125,8 @@ impl HandlerFile {
             .file
             .write_all_at(bytes, (record * RECORD_BYTES) as u64)
         {
+            // An empty or missing file makes the next process assume the worst. A stale list would
+            // hide orphans from it.
             let emptied = self
                 .file
                 .set_len(0)
@@ -210,7 +213,11 @@ fn decode(bytes: &[u8]) -> Option<RecordedHandlers> {
 
 /// Decodes one record. Returns `None` if the slot is free.
 fn decode_handler(mut record: &[u8]) -> Option<AppHandler> {
-    let flags = Some(record.get_u8()).filter(|flags| flags & USED != 0)?;
+    let flags = record.get_u8();
+    if flags & USED == 0 {
+        return None;
+    }
+
     let actor = ActorDigest(record.get_u64());
     let turn = Some(TurnMark {
         trace: record.get_u128(),

@@ -1,5 +1,9 @@
 //! The handlers in this node's app: the [`HandlerTable`] behind a lock, and its copy in a file.
 //!
+//! A *handler* is the app's work on one request. It is an *orphan* if it may still run after the
+//! node has abandoned the request. Its actor is then *quarantined*: the app gets no requests for
+//! it, and may not write its state.
+//!
 //! A handler is in the file before its request goes to the app, and leaves it before its response
 //! goes to the caller. So after a restart, exactly the actors that were not idle are quarantined.
 
@@ -54,8 +58,8 @@ impl AppHandlers {
         app: AppChannel,
         orphan_timeout: Duration,
     ) -> Self {
-        // The app channel counts processes from 0, and may have seen the end of the first one
-        // already.
+        // Leftover handlers belong to the app's first process, which has the number 0. The current
+        // number would be wrong if that process has ended already.
         let until = AppMoment {
             time: clock::monotonic().saturating_add(orphan_timeout),
             process: 0,
@@ -146,8 +150,8 @@ impl AppHandlers {
         })
     }
 
-    /// Returns the actor whose running, gated turn this span belongs to. See
-    /// [`HandlerTable::gated_turn`].
+    /// Returns the actor whose running turn this span belongs to, if that turn commits at its end.
+    /// See [`HandlerTable::gated_turn`].
     pub fn gated_turn(&self, span: SpanContext) -> Result<Option<ActorKey>, OrphanWrite> {
         self.list.lock().table.gated_turn(turn_mark(span))
     }
@@ -217,7 +221,7 @@ impl HandlerEnd {
         match status.as_u16() {
             408 | 502..=504 => Self::Disconnected,
             // Some middleware responds with 500, but so does every handler that has thrown an
-            // exception.
+            // exception, so the handler is taken to have ended.
             500.. => Self::Failed,
             _ => Self::Complete,
         }
@@ -247,7 +251,8 @@ impl RunningHandler<'_> {
         self.end = match response {
             Ok(response) => HandlerEnd::from_status(response.status()),
             Err(AppError::TimedOut(_)) => HandlerEnd::Abandoned,
-            // A node that stops closes streams and connections itself.
+            // A node that stops closes streams and connections itself, so the handler may well
+            // still run.
             Err(AppError::Lost(_)) if self.handlers.app.is_draining() => HandlerEnd::Abandoned,
             Err(AppError::Lost(_) | AppError::Unresponsive(_)) => HandlerEnd::Disconnected,
             Err(

@@ -1,5 +1,7 @@
 //! What the host knows of the instances in its app: the activation fence and its journal, behind
-//! one lock.
+//! one lock. The *fence* keeps the app from having two instances of an actor, and has those removed
+//! that are *doubtful*: their cached state may be outdated. The *journal* lists the instances in a
+//! file, for a restart of the node.
 //!
 //! The only way to the fence is [`HostedInstances::table`], which first checks whether the app's
 //! process has ended. So no decision is made about instances that no longer exist.
@@ -134,7 +136,7 @@ impl HostedInstances {
         } = &mut *self.table();
         if dispatch.chain.is_some() {
             // Calls of one chain may run together, so this one could overtake the call that has
-            // added the actor.
+            // added the actor. Wait until that call's line is in the file.
             journal.wait_for_others();
         }
 
@@ -204,8 +206,8 @@ impl HostTable {
         self.journal.remove(actor, &self.fence);
     }
 
-    /// Whether the app was shutting down before it has lost a request. A crash closes the port,
-    /// too, but at the same moment.
+    /// Whether the app was shutting down in order before it lost a request: its port has been
+    /// closed for a while. A crash closes the port, too, but at the moment of the loss.
     pub fn has_shut_down(&self) -> bool {
         self.closed_at
             .is_some_and(|at| clock::monotonic().saturating_since(at) > EXIT_DETECTION_TIMEOUT)

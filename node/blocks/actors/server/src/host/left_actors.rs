@@ -1,5 +1,9 @@
 //! What an earlier process of this node may have left in the app: instances of actors, and handlers
 //! that still run.
+//!
+//! The app outlives a restart of its node. Its old instances may cache outdated state, so they must
+//! be deleted before they are used again. Its old handlers, the *orphans*, may still write, so
+//! their actors must wait. The host learns of both from two files.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -71,6 +75,7 @@ impl LeftoverActors {
                     path = %path.display(),
                     "the list of the app's running handlers is lost"
                 );
+                // Assume that any actor may have an orphan.
                 let context = TurnContext::default();
                 let state = HandlerState::Running;
                 vec![AppHandler {
@@ -84,13 +89,14 @@ impl LeftoverActors {
         };
 
         if has_ended {
-            // Some SDKs crash on a `DELETE` of an actor that their process has never had.
+            // Forget the instances without a `DELETE`: some SDKs crash on a `DELETE` of an actor
+            // that their process has never had.
             fence.on_app_gone();
             journal.clear();
             drop(journal.take_write());
-            listed
-                .iter_mut()
-                .for_each(|handler| handler.state = HandlerState::CutOff);
+            for handler in &mut listed {
+                handler.state = HandlerState::CutOff;
+            }
         }
 
         let (file, slots) = HandlerFile::create(path, &listed)?;

@@ -1,6 +1,10 @@
 //! How an instance is removed from the app: its turns end or are cut off, the app gets the
 //! `DELETE`, and the fence gets the result.
 //!
+//! The *fence* is the host's table of instances. It *seals* an instance that is *doubtful*, whose
+//! cached state may be outdated, so that it gets no new turn until it is removed. To *cut off* a
+//! turn is to stop waiting for it and to refuse its writes.
+//!
 //! A turn that is cut off is not cancelled in the app. Few apps react to a cancelled request, and
 //! the node would no longer see when the handler ends. It must see that, because a handler that
 //! still runs may still write state. The instance gets its `DELETE` after the handler has ended:
@@ -182,7 +186,8 @@ impl InstanceRemover {
             response: DeleteResponse::Missing,
         };
         let outcome = if self.instances.handlers.is_quarantined(actor) {
-            // The orphan could create the instance again after the `DELETE`.
+            // An abandoned handler of the actor may still run, and could create the instance again
+            // after the `DELETE`. So the removal is retried later.
             DeleteResponse::Missing
         } else if self.instances.table().fence.is_removing(actor, removal.id) {
             let result = self.delete(actor).await;
@@ -461,7 +466,8 @@ fn delete_request(actor: &ActorKey) -> Request<Bytes> {
         CONTENT_TYPE,
         HeaderValue::from_static("application/x-protobuf"),
     );
-    // The handler may save the state, like that of a turn.
+    // The app's handler may save the state, so the request gets a trace mark that identifies its
+    // writes, as a turn does.
     mark_turn(request.headers_mut(), None, rand::random);
     request
 }

@@ -1,5 +1,5 @@
-//! Handles requests from owners on other nodes: converts the message, calls the host, converts the
-//! result.
+//! Handles the requests that owners on other nodes send to this node as the host of their actors:
+//! converts the message, calls the host, converts the result.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ impl HostService {
     ///
     /// # Errors
     ///
-    /// The message is invalid, the lease from the owner has expired, the fence refuses the token,
+    /// The message is invalid, the lease from the owner has expired, the fencing token is stale,
     /// or the app does not respond.
     pub async fn dispatch(
         self: Arc<Self>,
@@ -104,6 +104,7 @@ impl HostService {
     /// running turns.
     pub fn seal(&self, owner: NodeId, message: wire::Seal) -> wire::SealReport {
         let report = self.host.seal(&convert::decode_seal(message));
+        // The new owner may keep these instances, so start pinging it for leases.
         if !report.activations.is_empty() || !report.running.is_empty() {
             self.sessions.wake(owner);
         }
@@ -161,7 +162,7 @@ impl HostService {
     ///
     /// # Errors
     ///
-    /// A header is invalid, the node has another app by now, or the app does not respond.
+    /// A header is invalid, the node has a different app by now, or the app does not respond.
     pub async fn run_job(
         self: Arc<Self>,
         message: wire::RunJob,

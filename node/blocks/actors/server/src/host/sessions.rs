@@ -2,7 +2,7 @@
 //! renews the leases of the partitions that the owner confirms.
 //!
 //! It pings only while the app has actors of that owner, or has lately had a request from it.
-//! Otherwise the session is *idle*: its leases end, and the owner's next request waits for one
+//! Otherwise the session is *idle*: its leases expire, and the owner's next request waits for one
 //! ping. So an owner's load follows its actors, and not the number of sidecars.
 //!
 //! On a node that stops, a session goes idle as soon as its last actor is gone. If the node ended
@@ -10,10 +10,13 @@
 //! lease.
 //!
 //! A request of another node's owner may reach the app only while the lease is valid;
-//! `HostSessions::permits` checks that right before the first byte. When a lease expires, the fence
-//! marks the activations of that owner as doubtful. The rule itself is in [`OwnerLeases`]
-//! (`node/blocks/actors/core/src/fence/session.rs`). As in Gray and Cheriton, "Leases", 1989, the
-//! holder counts a lease from before it was granted, so that it ends there first.
+//! `HostSessions::permits` checks that right before the first byte. When a lease expires, or
+//! *lapses*, the activations of that owner become *doubtful*: their actors may have run elsewhere
+//! since, so they are removed from the app before they are used again.
+//!
+//! The rule itself is in [`OwnerLeases`] (`node/blocks/actors/core/src/fence/session.rs`). As in
+//! Gray and Cheriton, "Leases", 1989, the host counts a lease from before it was granted, so that
+//! it expires at the host first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -111,7 +114,8 @@ impl HostSessions {
 
     /// Checks [`permits`](Self::permits), pinging the owner first if there is no valid lease.
     pub(super) async fn ensure_lease(&self, session: SessionId, partition: PartitionId) -> bool {
-        // Also for an old session: the next ping tells the owner the current one.
+        // Resume pinging even if the request names an old session: the next ping tells the owner
+        // the current one.
         self.wake(session.owner);
 
         let permit = self
@@ -186,11 +190,9 @@ impl HostSessions {
             for &owner in current.difference(&desired) {
                 let former = self.inner.table.lock().end(owner);
                 // The task that pings this owner may wait for a request. Wake it, so that it ends.
-                self.inner
-                    .requests
-                    .lock()
-                    .remove(&owner)
-                    .inspect(|requests| requests.notify_one());
+                if let Some(requests) = self.inner.requests.lock().remove(&owner) {
+                    requests.notify_one();
+                }
                 self.mark_session_lapsed(former);
             }
             current = desired;
@@ -219,7 +221,12 @@ impl HostSessions {
     /// Tells the owner the number of a new session: pings until it has responded once.
     async fn introduce(&self, session: SessionId, requests: &Notify) {
         let end = clock::monotonic().saturating_add(SESSION_IDLE_TIMEOUT);
-        while self.is_alive(session) && !self.ping(session).await && clock::monotonic() < end {
+        while self.is_alive(session) {
+            let has_responded = self.ping(session).await;
+            if has_responded || clock::monotonic() >= end {
+                return;
+            }
+
             tokio::select! {
                 biased;
                 () = requests.notified() => return self.ping_for_period(session).await,
@@ -232,11 +239,10 @@ impl HostSessions {
     async fn ping_until_ended(self, session: SessionId, requests: Arc<Notify>) {
         self.introduce(session, &requests).await;
         while self.is_alive(session) {
-            // A request of the last period has left its notification. Only without one, check the
-            // instances.
-            if requests.notified().now_or_never().is_none()
-                && !self.inner.host.needs_leases(session)
-            {
+            // A request in the last period has left a notification. Without one, the session goes
+            // idle, unless the app still has instances of this owner.
+            let had_request = requests.notified().now_or_never().is_some();
+            if !had_request && !self.inner.host.needs_leases(session) {
                 tokio::select! {
                     biased;
                     () = self.inner.tasks.stopping() => return,
@@ -289,8 +295,8 @@ impl HostSessions {
         let mut table = self.inner.table.lock();
         let now = clock::monotonic();
         let confirmed = pong.partitions.into_iter().map(PartitionId);
-        // This response must not renew a lease that has ended. After a suspension of the machine,
-        // `watch_lapses` is late: its timer does not count that time.
+        // Lapse expired leases first, so that this response does not renew them. After a suspension
+        // of the machine, `watch_lapses` is late: its timer does not count that time.
         for (session, partition) in table.lapse(now) {
             self.mark_lapsed(session, partition);
         }

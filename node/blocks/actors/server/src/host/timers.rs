@@ -90,7 +90,8 @@ impl HostTimers {
         self.remove_local(actor, name);
     }
 
-    /// Removes a timer of this node.
+    /// Removes a timer if this node has it. Unlike `delete`, it does not affect a timer on another
+    /// node.
     pub fn remove_local(&self, actor: &ActorKey, name: &str) {
         self.inner.table.lock().remove(actor, name);
     }
@@ -106,16 +107,19 @@ impl HostTimers {
     /// Returns whether another node's timer of the same actor and name wins, because it was created
     /// later than the one here and was not deleted here since. If so, the local one is removed.
     pub fn yield_to_newer(&self, actor: &ActorKey, name: &str, other_instance: u64) -> bool {
-        !self
+        let was_deleted = self
             .inner
             .deleted
             .lock()
-            .was_deleted(actor, name, other_instance)
-            && self
-                .inner
-                .table
-                .lock()
-                .yield_to_newer(actor, name, other_instance)
+            .was_deleted(actor, name, other_instance);
+        if was_deleted {
+            return false;
+        }
+
+        self.inner
+            .table
+            .lock()
+            .yield_to_newer(actor, name, other_instance)
     }
 
     /// Whether the timer of a tick still exists. Checked right before the callback.

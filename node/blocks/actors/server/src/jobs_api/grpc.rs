@@ -1,4 +1,4 @@
-//! Jobs over gRPC.
+//! Dapr's jobs API over gRPC: decodes messages for `operations`, and encodes the responses.
 
 use bytes::Bytes;
 use callboard_app::jobs;

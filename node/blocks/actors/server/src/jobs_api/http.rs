@@ -1,4 +1,4 @@
-//! Jobs over HTTP.
+//! Dapr's jobs API over HTTP: decodes requests for `operations`, and encodes the responses as JSON.
 
 use callboard_app::jobs;
 use callboard_dapr::reminder::job::JobBody;
@@ -54,6 +54,7 @@ async fn try_handle(api: &JobApi, route: JobRoute, body: Body) -> Result<Respons
                 .as_ref()
                 .is_some_and(|data| data.len() > INLINE_BYTES);
 
+            // Large data is rendered in the compute pool, so that it does not block an I/O thread.
             let response = async { Ok(json_answer(job_json(job)?.to_string())) };
             if is_large {
                 begin_in_pool(&api.node, |_| response).await

@@ -1,5 +1,9 @@
-//! Jobs of this node's app. The owner of a job's key runs it like a reminder
-//! (`owner/reminder_firing.rs`).
+//! The operations of Dapr's jobs API, shared by HTTP and gRPC. They apply to the jobs of this
+//! node's app.
+//!
+//! A job is stored as a reminder of a reserved actor type, and the owner of its key runs it like
+//! one (`owner/reminder_firing.rs`). Cron bindings keep their schedules as jobs, too, which this
+//! API hides.
 
 use callboard_app::jobs;
 use callboard_base::clock;
@@ -204,7 +208,11 @@ async fn read_page(
 /// Returns how often the job runs in total, if its request limits that. Ignored without a schedule:
 /// such a job runs once.
 pub fn repeats(job: &StoredReminder) -> Option<u64> {
-    job.spec.repeats.filter(|_| !job.spec.period.is_empty())
+    if job.spec.period.is_empty() {
+        None
+    } else {
+        job.spec.repeats
+    }
 }
 
 /// The key of a job of this node's app.

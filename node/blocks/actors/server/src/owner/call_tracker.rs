@@ -2,7 +2,8 @@
 //! deadlocks.
 //!
 //! The tracker decides nothing about turns. It can do one thing to a call: end its first wait for a
-//! turn. Such a call has not reached an app, and leaves the mailbox like one whose caller has left.
+//! turn, if it is the *victim* that has to fail to break a deadlock. Such a call has not reached an
+//! app, and leaves the mailbox like one whose caller has left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -50,6 +51,7 @@ struct CallRecord {
     turn: Option<Arc<ActorTurn>>,
     /// The former owner's description of an inherited turn.
     inherited: Option<Box<LiveCall>>,
+    /// When the call arrived, by the monotonic clock and by the wall clock.
     arrived: (Instant, Timestamp),
     stage: CallStage,
     /// When the stage began.
@@ -168,36 +170,36 @@ impl CallTracker {
         let mut old_turns = table
             .by_key
             .values()
-            .filter(|record| record.since <= before && record.waits() == Some(false));
+            .filter(|record| record.since <= before && record.is_running());
         old_turns.any(|turn| {
             table
                 .for_actor(&turn.actor)
-                .any(|(_, call)| call.since <= before && call.waits() == Some(true))
+                .any(|(_, call)| call.since <= before && call.is_waiting())
         })
     }
 
     /// Returns the turns that have run for `age`, and have kept a call waiting or have lost their
     /// caller.
     ///
-    /// Call it regularly: it notices only calls that wait at such a moment.
+    /// Call it regularly: it notices only calls that wait at the moment of one of these checks.
     pub fn stuck_turns(&self, age: Duration) -> Vec<LiveCall> {
         let began_by = clock::monotonic().saturating_sub(age);
         let mut table = self.table.lock();
         let waiting = table
             .by_key
             .iter()
-            .filter(|(_, record)| record.waits() == Some(true));
+            .filter(|(_, record)| record.is_waiting());
         let awaited: BTreeSet<_> = waiting.map(|(_, record)| record.actor.clone()).collect();
 
         let mut stuck = Vec::new();
-        for (key, record) in table
+        for (&(_, serial), record) in table
             .by_key
             .iter_mut()
-            .filter(|(_, record)| record.waits() == Some(false))
+            .filter(|(_, record)| record.is_running())
         {
             record.has_blocked_call |= awaited.contains(&record.actor);
             if record.since <= began_by {
-                let turn = self.describe(key.1, record);
+                let turn = self.describe(serial, record);
                 if record.has_blocked_call || turn.is_abandoned {
                     stuck.push(turn);
                 }
@@ -219,12 +221,12 @@ impl CallTracker {
     /// Adds the calls that `filter` accepts, by whether they wait and since when.
     pub fn report(&self, filter: impl Fn(bool, Instant) -> bool, calls: &mut Vec<LiveCall>) {
         let table = self.table.lock();
-        for (key, record) in &table.by_key {
+        for (&(_, serial), record) in &table.by_key {
             if record
                 .waits()
                 .is_some_and(|waits| filter(waits, record.since))
             {
-                calls.push(self.describe(key.1, record));
+                calls.push(self.describe(serial, record));
             }
         }
     }
@@ -245,7 +247,7 @@ impl CallTracker {
         let table = self.table.lock();
         let turn = table
             .for_actor(actor)
-            .find(|(_, record)| record.waits() == Some(false));
+            .find(|(_, record)| record.is_running());
         turn.map(|(_, record)| record.method())
     }
 
@@ -276,17 +278,20 @@ impl CallTracker {
 
         for key in to_log {
             let record = &table.by_key[&key];
-            let call = self.describe(key.1, record);
+            let (_, serial) = key;
+            let call = self.describe(serial, record);
             let status = self
                 .format_status(&table, &record.actor)
                 .unwrap_or_default();
-            slow.lines.push(match call.waits {
-                true => format!(
+            let line = if call.waits {
+                format!(
                     "a call waits long: {call} has waited {:.1?} for its turn. {status}",
                     call.age()
-                ),
-                false => format!("a turn takes long: {status}"),
-            });
+                )
+            } else {
+                format!("a turn takes long: {status}")
+            };
+            slow.lines.push(line);
         }
     }
 
@@ -320,8 +325,9 @@ impl CallTracker {
     }
 
     fn call_id(&self, serial: u64, record: &CallRecord) -> LiveCallId {
+        let (_, arrived_wall) = record.arrived;
         LiveCallId {
-            arrived: record.arrived.1.as_micros(),
+            arrived: arrived_wall.as_micros(),
             serial,
             ..self.id_template
         }
@@ -336,6 +342,8 @@ impl CallTracker {
         let caller =
             turn.and_then(|turn| turn.call.headers.get("dapr-caller-app-id")?.to_str().ok());
         let request_chain = turn.and_then(|turn| turn.chain.as_ref());
+        let (arrived, arrived_wall) = record.arrived;
+        let since_wall = arrived_wall.saturating_add(record.since.saturating_since(arrived));
 
         let call = LiveCall {
             id: self.call_id(serial, record),
@@ -343,18 +351,14 @@ impl CallTracker {
             actor_type: actor.actor_type.to_string(),
             actor_id: actor.actor_id.to_string(),
             method: record.method(),
-            waits: record.waits() == Some(true),
+            waits: record.is_waiting(),
             age_ms: u64::try_from(
                 clock::monotonic()
                     .saturating_since(record.since)
                     .as_millis(),
             )
             .unwrap_or(u64::MAX),
-            since: record
-                .arrived
-                .1
-                .saturating_add(record.since.saturating_since(record.arrived.0))
-                .as_micros(),
+            since: since_wall.as_micros(),
             caller: caller.map(str::to_owned),
             cause: turn.and_then(|turn| turn.cause).map(turn_mark),
             chain: request_chain.and_then(chain_text),
@@ -371,7 +375,8 @@ impl CallTracker {
 
         match &record.stage {
             CallStage::Transient | CallStage::Queued(_) => call,
-            // It cannot be refused, so it must not be the victim of a cycle.
+            // A restarting call cannot be refused. Leave out what could prove a cycle, so that it
+            // is not chosen as the victim.
             CallStage::Restarting => LiveCall {
                 cause: None,
                 chain: None,
@@ -395,7 +400,7 @@ impl CallTracker {
     fn format_status(&self, table: &CallRecords, actor: &ActorKey) -> Option<String> {
         let (serial, record) = table
             .for_actor(actor)
-            .find(|(_, record)| record.waits() == Some(false))?;
+            .find(|(_, record)| record.is_running())?;
         let turn = self.describe(serial, record);
         let host = turn
             .host
@@ -403,7 +408,7 @@ impl CallTracker {
 
         let mut waiters = table
             .for_actor(actor)
-            .filter(|(_, record)| record.waits() == Some(true));
+            .filter(|(_, record)| record.is_waiting());
         let queue_status = match (waiters.next(), waiters.count()) {
             (None, _) => "no call waits behind it".to_owned(),
             (Some((_, first)), 0) => format!("{} waits behind it", first.method()),
@@ -427,12 +432,13 @@ impl CallRecords {
         let same_hash = self.by_key.range((hash, 0)..=(hash, u64::MAX));
         same_hash
             .filter(move |(_, record)| record.actor == *actor)
-            .map(|(key, record)| (key.1, record))
+            .map(|(&(_, serial), record)| (serial, record))
     }
 }
 
 impl CallRecord {
     fn new(actor: &ActorKey, kind: TurnKind, arrived: (Instant, Timestamp)) -> Self {
+        let (since, _) = arrived;
         Self {
             actor: actor.clone(),
             kind,
@@ -440,7 +446,7 @@ impl CallRecord {
             inherited: None,
             arrived,
             stage: CallStage::Transient,
-            since: arrived.0,
+            since,
             is_logged: false,
             has_blocked_call: false,
             cycle: None,
@@ -460,6 +466,14 @@ impl CallRecord {
             CallStage::Queued(_) | CallStage::Restarting => Some(true),
             CallStage::Running { .. } => Some(false),
         }
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.waits() == Some(true)
+    }
+
+    fn is_running(&self) -> bool {
+        self.waits() == Some(false)
     }
 
     fn method(&self) -> String {
@@ -501,7 +515,7 @@ impl TrackedCall {
                 Err(Error::NoTurn(waited, _)) => Err(Error::NoTurn(waited, self.describe_blocker())),
                 other => other,
             },
-            // It is polled only if the call has to wait.
+            // This branch is polled, and so marks the call as queued, only if the call has to wait.
             Ok(cycle) = self.wait_for_refusal() => {
                 tracing::error!("deadlock: {cycle}. The last of these calls fails, so that the \
                      others can go on");
@@ -532,8 +546,8 @@ impl TrackedCall {
             return;
         };
 
-        // The handler of an earlier dispatch may still run, and its calls are not those of this
-        // turn.
+        // A restarted call needs a new mark: the handler of its earlier dispatch may still run, and
+        // its calls are not those of this turn.
         let inherited_span = if matches!(record.stage, CallStage::Restarting) {
             SpanContext::from_headers(headers)
         } else {

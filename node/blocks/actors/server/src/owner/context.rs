@@ -44,8 +44,9 @@ pub struct OwnerContext {
     pub partitions: KnownPartitions,
     /// The client for the apps that run turns, on this node and on others.
     pub hosts: HostClient,
-    /// Notices of the process that held the store before this one. The first owner of each
-    /// partition takes its notice. The parent of a split leaves one for its child.
+    /// Hand-over notices, which let an owner continue the work of the previous epoch. They come
+    /// from the process that held the store before this one, or from a partition that splits, for
+    /// its child. The first owner of each partition takes its notice.
     pub handovers: Arc<Mutex<BTreeMap<PartitionId, HandoverNotice>>>,
     /// The turns that this node has dispatched, and that other owners have inherited.
     pub handed_turns: HandedTurns,

@@ -1,8 +1,9 @@
 //! Waits for the work of an epoch that no other owner can take over.
 //!
-//! That is the *jobs*: those of apps, and the work of services. They end first, while turns
-//! continue, because they may take long and may call the actors of the partition. Running turns are
-//! handed over ([`EpochHandover`](super::handover)), unless there is no next owner yet
+//! That work is the *jobs*: those of apps, and the work of *services*, such as the broker and
+//! workflows, that run at an owner. They end first, while turns continue, because they may take
+//! long and may call the actors of the partition. Running turns are handed over
+//! ([`EpochHandover`](super::handover)), unless there is no next owner yet
 //! ([`OwnerDrain::quiesce_all`]).
 
 use std::sync::Arc;
@@ -34,8 +35,8 @@ const NESTED_CALL_DELAY: Duration = Duration::from_millis(5);
 /// turns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NextOwner {
-    /// Another process takes the shared store, and serves the waiting calls. Jobs must end before
-    /// that.
+    /// Another process takes the store that the nodes of this machine share, and serves the waiting
+    /// calls. Jobs must end before that.
     StartsAtOnce,
     /// Waiting calls may fail, so those that came before the stop are still served, for half of the
     /// time. Jobs end later.
@@ -45,8 +46,8 @@ pub enum NextOwner {
 /// The drain of one epoch.
 pub(crate) struct OwnerDrain {
     scheduler: Arc<TurnScheduler>,
-    /// Cancelled with the node's tasks. Each turn waits for it, so each epoch has a token of its
-    /// own.
+    /// Cancelled with the node's tasks. Every turn waits for it, so each epoch has its own token,
+    /// to avoid contention on a common one.
     stopped: CancellationToken,
     tasks: Tasks,
 }
@@ -68,8 +69,8 @@ impl OwnerDrain {
     pub async fn finish_jobs(&self, cause: DrainCause) -> JobPause {
         let pause = JobPause::begin(&self.scheduler);
         let now = clock::monotonic();
-        // The notice must name the token that the host has. So a renewal that is in flight is
-        // waited for like a job.
+        // The hand-over notice must name the token that the host has. So a renewal that is in
+        // flight is waited for like a job.
         let is_busy = |table: &OwnerTable| table.running_jobs > 0 || !table.unrenewed.is_empty();
         let DrainCause::Shutdown { by } = cause else {
             self.wait_while(now.saturating_add(JOB_DRAIN_TIMEOUT), is_busy)
@@ -129,8 +130,8 @@ impl OwnerDrain {
 
             let mut is_quiescent = true;
             for (drain, first_new) in partitions.iter().zip(&first_new_calls) {
-                // Checked before and after: a turn that ends in between may free an actor with a
-                // backlog.
+                // Start the backlog: the calls that arrived before the stop. Check before and after
+                // that, because a turn that ends in between may free an actor with a backlog.
                 is_quiescent &= drain.is_quiescent(next_owner);
                 drain.scheduler.start_selected_calls(|call, _turn| {
                     call.0 < first_new.0 && now < backlog_until
@@ -253,7 +254,8 @@ impl RunningJob {
 
 impl Drop for RunningJob {
     fn drop(&mut self) {
-        self.0.table().running_jobs -= 1;
-        self.0.drained.notify_waiters();
+        let scheduler = &self.0;
+        scheduler.table().running_jobs -= 1;
+        scheduler.drained.notify_waiters();
     }
 }

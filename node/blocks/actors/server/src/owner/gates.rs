@@ -1,10 +1,11 @@
-//! The output gates of one epoch: one for each activation of a type that commits at the end of a
-//! turn.
+//! The output gates of one epoch. An *output gate* buffers, or *holds*, the writes of an
+//! activation's turn, so that they commit together at its end, or not at all.
 //!
-//! A gate exists from the first turn of its activation until the activation begins to end. An
-//! activation of a different type has one from a turn that has an event or a key until its next
-//! ordinary turn. The rules are pure code in [`callboard_actors_core::output_gate`]; this module
-//! gives them a lock, and lets tasks wait for a change.
+//! If its type commits at the end of a turn, an activation has a gate from its first turn until it
+//! begins to end. An activation of a different type has one from a turn that handles a pub/sub
+//! event or has an idempotency key, until its next ordinary turn. The rules are in
+//! [`callboard_actors_core::output_gate`]; this module gives them a lock, and lets tasks wait for a
+//! change.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,10 +41,11 @@ pub(super) enum HeldRow {
     Reminder(String),
     /// The events of one request to publish. The number keeps them apart, and in their order.
     Published(u64),
-    /// The mark of a shard and a consumer group.
+    /// The record of which events of a topic shard the actor has handled for a consumer group.
     Seen(Box<(ShardKey, String)>),
     /// An idempotency key, by its id.
     Key(String),
+    /// The record by which the loss of a held reminder change is reported (see `intents`).
     Intent(IntentId),
 }
 
@@ -63,7 +65,7 @@ pub(super) struct HeldOp {
     pub now: Timestamp,
     pub number: Option<WriteNumber>,
     pub origin: WriteOrigin,
-    /// Limits the held writes of all actors of the node.
+    /// Counts the operation against the node's memory limit for held writes, until it is dropped.
     pub _memory: HeldMemory,
     /// The intent that the operation deletes.
     pub _intent: Option<Arc<HeldIntent>>,
@@ -136,7 +138,7 @@ impl ActivationGate {
         });
         let covers_all_turns = self.scope == GateScope::AllTurns;
         held.is_in_turn().then(|| HandedGate {
-            covers_all_turns: covers_all_turns,
+            covers_all_turns,
             writes: writes.collect(),
         })
     }
@@ -175,10 +177,11 @@ impl ActivationGate {
         self.resolved.notify_waiters();
     }
 
-    /// Reports the discarded writes of other traces.
+    /// Reports the discarded writes whose trace was not that of the turn.
     ///
-    /// Such a write may come from another client. It has no intent, because it must not
-    /// be delayed: tracing libraries in the turn make such traces, too.
+    /// Such a write may come from another client, which would not learn of the loss. No intent is
+    /// committed for it in advance, because that would also delay the turn's own writes: tracing
+    /// libraries in the turn start new traces, too.
     fn report_discarded<'a>(&self, ops: impl Iterator<Item = &'a HeldOp>) {
         let count = ops
             .filter(|write| write.origin == WriteOrigin::OtherTrace)
@@ -219,12 +222,14 @@ impl ActivationGates {
 
     /// The gate of the actor's activation, if it has one.
     pub fn get(&self, actor: &ActorKey) -> Option<Arc<ActivationGate>> {
+        // The fast path: no type has had a gate yet.
         self.types[0].get()?;
         let is_tracked = self
             .types
             .iter()
             .map_while(OnceLock::get)
             .any(|name| *name == actor.actor_type);
+        // While the last entry is free, the list is complete, so other types have no gate.
         if !is_tracked && self.types[MAX_TRACKED_TYPES - 1].get().is_none() {
             return None;
         }
@@ -294,7 +299,8 @@ impl ActivationGates {
     }
 }
 
-/// The problem of a type whose failed turns have taken other writes with them.
+/// Returns the problem of a type whose failed turns have discarded writes that may come from other
+/// clients.
 pub(super) fn writes_discarded(actor: &ActorKey) -> Problem {
     let summary = format!(
         "failed turns of {} have discarded writes that may come from other clients",

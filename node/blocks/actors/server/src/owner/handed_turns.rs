@@ -1,7 +1,8 @@
 //! The turns that this node has dispatched and then handed to another owner.
 //!
 //! This node stays their *origin*: it gets the app's response, and has the connection to the
-//! caller. The lock and the held writes are at the owner. So the two end such a turn together:
+//! caller. The actor's lock and the *held* writes, which are buffered until the turn ends, are at
+//! the new owner. So the two end such a turn together:
 //!
 //! ```text
 //!   owner  -> origin   AwaitTurn     returns the outcome when the app has responded
@@ -29,7 +30,7 @@ use crate::protocol::handover::TurnOutcome;
 use crate::protocol::owner_error::Error;
 
 /// How long a response waits for its verdict. None comes if the next owner has failed, or has not
-/// got the notice.
+/// got the hand-over notice.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Whether the response of a turn may be released.
@@ -57,7 +58,7 @@ struct AwaitedTurn {
 }
 
 impl HandedTurns {
-    /// Adds a turn that waits for its app until `cuts` has its activation.
+    /// Adds a turn. Its wait for the app can be cut off by cancelling `activation` in `cuts`.
     pub(super) fn add(
         &self,
         actor: &ActorKey,

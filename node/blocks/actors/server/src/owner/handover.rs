@@ -1,13 +1,14 @@
 //! Ends an epoch gracefully, and describes its running turns for the next owner.
 //!
 //! A turn has two parts. Its *request* is in the app, and this node waits for the response. Its
-//! *lock* and its held writes are in the epoch's table. A hand-over gives the second part to the
-//! next owner ([`InheritedTurns`](super::inherited)), and keeps the first ([`HandedTurns`]). So it
-//! waits for no app: calls pause only for the commits that are in flight.
+//! *lock* and its *held* writes, which are buffered until it ends, are in the epoch's table. A
+//! hand-over gives the second part to the next owner ([`InheritedTurns`](super::inherited)), and
+//! keeps the first ([`HandedTurns`]). So it waits for no app: calls pause only for the commits that
+//! are in flight.
 //!
 //! The epoch ends in one step, under the table's lock. Before it, this owner ends each turn, and
-//! takes each write. After it, this owner takes none, and the notice has all turns that may be in
-//! an app.
+//! takes each write. After it, this owner takes none, and the *notice* that it sends to the next
+//! owner has all turns that may be in an app.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +32,8 @@ use crate::protocol::handover::{HandedTurn, HandoverNotice, TurnOrigin};
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The minimum wait for the commits in flight, even after the deadline of the hand-over.
 const MIN_SETTLE_TIME: Duration = Duration::from_millis(100);
-/// The first time for which calls pause, and are then served, while a turn cannot be handed over.
-/// It doubles up to `MAX_PAUSE`.
+/// While a turn cannot be handed over, calls are alternately paused and served. This is the first
+/// length of each phase, which doubles up to `MAX_PAUSE`.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const MAX_PAUSE: Duration = Duration::from_millis(1_600);
 /// The maximum size of the turns in a notice, in bytes.
@@ -124,8 +125,8 @@ impl EpochHandover {
 
     /// Ends the epoch and moves its running turns into a notice.
     ///
-    /// Unless `is_last_attempt`, returns `None` and changes nothing if an exclusive write runs or the
-    /// notice would be too large.
+    /// Unless `is_last_attempt`, returns `None` and changes nothing if an exclusive write runs or
+    /// the notice would be too large.
     fn take_turns(&self, table: &mut OwnerTable, is_last_attempt: bool) -> Option<HandoverNotice> {
         let running: Vec<_> = table.mailboxes.running().collect();
         if !is_last_attempt
@@ -177,8 +178,8 @@ impl EpochHandover {
         })
     }
 
-    /// Describes an entry for the next owner, without its origin. Returns `None` if the entry is
-    /// never dispatched and its activation need not end.
+    /// Describes an entry for the next owner, without its origin. Returns `None` if the entry has
+    /// not been dispatched and its activation need not end.
     fn describe(&self, table: &OwnerTable, entry: &RunningEntry) -> Option<HandedTurn> {
         let mut turn = HandedTurn {
             actor: entry.actor.clone(),
@@ -208,7 +209,8 @@ impl EpochHandover {
             return Some(turn);
         }
 
-        // Otherwise the next owner would take an activation that must end for one at rest.
+        // Hand an activation that must end over as a deactivation. Otherwise the next owner would
+        // take it for an idle one, and keep it.
         let is_ending = entry.status.is_ending || entry.kind == TurnKind::Exclusive;
         let must_end = entry.kind == TurnKind::Deactivate || (is_ending && entry.status.is_opened);
         must_end.then_some(HandedTurn {
@@ -291,15 +293,14 @@ fn max_encoded_size(turn: &HandedTurn) -> usize {
     let per_entry = ENTRY_OVERHEAD + names.iter().map(|name| name.len()).sum::<usize>();
     let chain = turn.chain.as_ref().map_or(0, |chain| chain.as_str().len());
     let writes = turn.gate.iter().flat_map(|gate| &gate.writes);
-    let description = turn
-        .description
-        .as_ref()
-        .map_or(0, |_| per_entry + DESCRIPTION_BYTES);
+    let writes_size: usize = writes
+        .map(|write| per_entry + partition::check_op(&write.op).unwrap_or(0))
+        .sum();
+    let description = if turn.description.is_some() {
+        per_entry + DESCRIPTION_BYTES
+    } else {
+        0
+    };
 
-    per_entry
-        + chain
-        + description
-        + writes
-            .map(|write| per_entry + partition::check_op(&write.op).unwrap_or(0))
-            .sum::<usize>()
+    per_entry + chain + description + writes_size
 }

@@ -1,4 +1,8 @@
-//! The guard of a reminder's intent, which an output gate holds together with the change.
+//! The guard of an *intent*: a committed record that a running turn has changed a reminder.
+//!
+//! The change itself is only *held*, buffered in the turn's output gate together with this guard.
+//! The turn's commit deletes the intent, so one that remains shows that the change was lost, which
+//! `intents` reports.
 
 use callboard_machine::partition::{ActorOp, IntentId};
 use tokio::sync::mpsc;
@@ -22,6 +26,7 @@ impl HeldIntent {
 
 impl Drop for HeldIntent {
     fn drop(&mut self) {
+        // If the queue is full or closed, the next epoch finds the intent.
         let _left_to_next_epoch = self.ended.try_send(self.id);
     }
 }

@@ -1,4 +1,6 @@
-//! Reads of an app, which see the writes that the running turn of the actor builds on.
+//! Reads of an app that see uncommitted writes: those of the actor's running turn, and those of
+//! earlier turns that it builds on. These writes are *held* in the activation's *output gate* until
+//! they are durable.
 //!
 //! An app's request names the actor, but not the turn. So a read counts as one of the turn if it
 //! comes in at the node of the activation's host while the turn runs. Between turns, such a read
@@ -52,6 +54,7 @@ impl HeldReads<'_> {
     /// The first `limit` reminders, ordered by name.
     pub async fn reminders(self, limit: usize) -> Result<ActorResponse, Error> {
         let held = self.read_gate(held_reminders).await?.unwrap_or_default();
+        // Read more than `limit`, because held deletions may remove some of the stored ones.
         let deleted = held.values().filter(|reminder| reminder.is_none()).count();
         let stored = self
             .reads
@@ -105,12 +108,12 @@ pub(super) fn value_after(held: &HeldOp) -> Option<StateValue> {
     else {
         return None;
     };
-    Some(StateValue {
+    let value = StateValue {
         value: value.clone(),
         expires_at: *expires_at,
         revision: 0,
-    })
-    .filter(|value| is_visible(value, clock::wall()))
+    };
+    is_visible(&value, clock::wall()).then_some(value)
 }
 
 /// Returns the reminder after a held operation. It has no version yet, because it is not in the

@@ -278,7 +278,8 @@ impl HostCatalog {
     }
 
     /// Whether the host names the actor's type in `--commit-at-turn-end`. Only then does its app
-    /// expect held writes. If this is out of date, the host refuses the turn.
+    /// expect its writes to be buffered until the turn ends. If this is out of date, the host
+    /// refuses the turn.
     pub fn commits_at_turn_end(&self, host: NodeId, actor: &ActorKey) -> bool {
         if self.is_local(host) {
             return self
@@ -333,7 +334,7 @@ impl HostCatalog {
         !self.is_local(host) || !may_come_back()
     }
 
-    /// Whether a new activation of the actor would get another host than `host`. Returns false
+    /// Whether a new activation of the actor would get a host other than `host`. Returns false
     /// until the hosts of the type have been the same for a while.
     pub fn belongs_elsewhere(&self, now: Instant, actor: &ActorKey, host: NodeId) -> bool {
         let steady = self
@@ -376,7 +377,8 @@ impl HostCatalog {
     pub fn choose_except(&self, actor: &ActorKey, except: &[NodeId]) -> Option<NodeId> {
         let is_allowed = |host: &NodeId| !except.contains(host);
         self.choose(actor).filter(is_allowed).or_else(|| {
-            let local_host = self.local_config(actor).map(|_| self.node);
+            let is_hosted_here = self.local_config(actor).is_some();
+            let local_host = is_hosted_here.then_some(self.node);
             let directory = self.directory.borrow();
             let others = directory
                 .type_hosts(actor)

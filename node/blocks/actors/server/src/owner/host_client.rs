@@ -4,6 +4,9 @@
 //! Requests to another node can get lost. If the response to a dispatch is lost, the turn may have
 //! run. If a host does not respond to a deactivation, the activation has ended only when the host's
 //! lease has expired.
+//!
+//! A host gets its leases by pinging the owner within a numbered *session*. A *seal* tells a host
+//! of a new epoch, so that it refuses older tokens.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Debug;
@@ -75,14 +78,15 @@ pub(crate) enum CloseOutcome {
 
 /// The state that travels with one dispatch.
 pub(crate) struct DispatchRows {
-    /// The session in which the host has named the end of the rows.
+    /// The host's session whose lease limits how long the rows are valid. That time is on the
+    /// host's clock.
     pub session: u64,
     pub state: CarriedState,
 }
 
 impl DispatchRows {
     /// Returns the state, or `None` if the host has begun another session. It may have restarted,
-    /// with another clock.
+    /// with a different clock.
     pub fn for_session(self, session: u64) -> Option<CarriedState> {
         (self.session == session).then_some(self.state)
     }
@@ -186,6 +190,7 @@ impl HostClient {
                 .and_then(|rows| rows.for_session(session))
                 .map(convert::encode_carried),
         };
+        // The state only saves reads, so leave it out if the message would be too large.
         if message.state.is_some() && message.encoded_len() > MAX_BODY {
             message.state = None;
         }
@@ -243,8 +248,8 @@ impl HostClient {
         ongoing: OngoingTurns,
     ) -> CloseOutcome {
         if self.catalog().is_local(host) {
-            // If the app does not respond, the instance stays sealed, and the host removes it
-            // before the next dispatch.
+            // If the app does not respond, the instance takes no more turns, and the host removes
+            // it before the next dispatch.
             let (DeleteResponse::Received | DeleteResponse::Missing) = self
                 .local()
                 .remover()
@@ -291,7 +296,7 @@ impl HostClient {
     }
 
     /// Whether this is certainly the cluster's only node. The stored list alone does not prove it:
-    /// it may be older than the other nodes.
+    /// it may date from before other nodes joined.
     pub(crate) fn is_only_node(&self) -> bool {
         self.other_nodes().is_empty() && self.inner.meta.is_latest()
     }

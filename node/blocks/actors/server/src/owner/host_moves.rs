@@ -56,8 +56,8 @@ impl HostMoves {
         let mut app = self.catalog.local().app();
         let mut directory = self.catalog.directory();
         loop {
-            // Activations that this owner has just taken over may be on hosts that stopped hosting
-            // their type earlier.
+            // Check before the first change, too: activations that this owner has just taken over
+            // may be on hosts that stopped hosting their type earlier.
             app.mark_unchanged();
             directory.mark_unchanged();
             self.cut_withdrawn_turns();
@@ -180,7 +180,11 @@ impl HostMoves {
         tokio::time::sleep(REBALANCE_DELAY).await;
 
         loop {
-            let mut next_slot = self.catalog.has_other_hosts().then_some(0);
+            let mut next_slot = if self.catalog.has_other_hosts() {
+                Some(0)
+            } else {
+                None
+            };
             while let Some(from) = next_slot {
                 let (at_rest, next) = self
                     .scheduler

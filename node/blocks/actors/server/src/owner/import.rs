@@ -37,8 +37,8 @@ const MAX_ATTEMPTS: usize = 5;
 struct ImportPlan {
     imported: ImportedRows,
     ops: Vec<ActorOp>,
-    /// How many reminders the import adds to those that the actor has. A service has limits of its
-    /// own.
+    /// How many reminders the import adds to those that the actor has. Those of workflows do not
+    /// count: they have limits of their own.
     added_reminders: usize,
 }
 
@@ -117,6 +117,7 @@ impl OwnerImport<'_> {
         let mut accepted = Vec::new();
         for (index, loaded) in load.actors.iter().enumerate() {
             self.writes.check_disk(&loaded.ops)?;
+            // A running restore has exclusive use of the data that it covers.
             if !self
                 .writes
                 .restore_hold()
@@ -172,12 +173,12 @@ impl OwnerImport<'_> {
             ..*load
         };
         let committed = self.writes.commit_batch(planned, turns).await;
-        written
-            .iter()
-            .for_each(|actor| self.services.notify_imported(actor));
+        for actor in &written {
+            self.services.notify_imported(actor);
+        }
 
         match committed {
-            // A row has changed since the comparison.
+            // A row has changed since the comparison, so the caller has to import each actor alone.
             Err(Error::Rejected(rejection)) if rejection != CommandRejection::Restoring => {
                 Ok(BatchOutcome::all_deferred(load.actors.len()))
             }
@@ -212,8 +213,8 @@ impl OwnerImport<'_> {
 
 /// Whether writing `ops` needs the actor's turn.
 ///
-/// SDKs keep the state of an active actor in memory, but not its reminders. State buckets and
-/// services have no turns.
+/// SDKs keep the state of an active actor in memory, but not its reminders. The keys of the state
+/// API and of workflows have no turns.
 fn needs_turn(actor: &ActorKey, ops: &[ActorOp]) -> bool {
     !bucket::is_bucket_namespace(&actor.namespace)
         && !actor.is_service_key()
@@ -244,7 +245,8 @@ fn plan_for_batch(
     } else {
         0
     };
-    // A million deleted ranges would make every read of the store slow.
+    // Drop the `DeleteActor` if the actor has nothing to delete. Each one deletes a range of keys,
+    // and a million deleted ranges would make every read of the store slow.
     if replaces && reminders == 0 && reader.scan_state(Some(&actor), None, 1, now)?.is_empty() {
         plan.ops.remove(0);
     }
@@ -276,7 +278,8 @@ fn compare(
 
     if replaces {
         plan.ops.push(ActorOp::DeleteActor);
-        // A stored response must not report an effect that the restore takes back.
+        // Forget the actor's idempotency keys: a response stored with one must not report an effect
+        // that the restore takes back.
         if reader
             .state(&idempotency_storage_key(actor), USAGE_KEY, now)?
             .is_some()
@@ -287,7 +290,7 @@ fn compare(
 
     for op in ops {
         match &op {
-            // It has expired since it was read.
+            // The value has expired since it was read from the other store.
             ActorOp::Upsert {
                 expires_at: Some(end),
                 ..
@@ -305,7 +308,8 @@ fn compare(
                 let is_same = existing
                     .as_ref()
                     .map(|existing| existing.value == *value && existing.expires_at == *expires_at);
-                if plan.imported.state.count(is_same, overwrite) {
+                let should_write = plan.imported.state.count(is_same, overwrite);
+                if should_write {
                     plan.ops.push(ActorOp::Expect {
                         key: key.clone(),
                         revision: existing.map(|existing| existing.revision),
@@ -316,13 +320,16 @@ fn compare(
             ActorOp::PutReminder {
                 name, spec, due, ..
             } => {
-                let existing = reader.reminder(actor, name)?.filter(|_| !replaces);
+                let stored = reader.reminder(actor, name)?;
+                let existing = if replaces { None } else { stored };
                 let is_same = existing
                     .as_ref()
                     .map(|existing| existing.spec == *spec && existing.due == *due);
-                if plan.imported.reminders.count(is_same, overwrite) {
-                    plan.added_reminders +=
-                        usize::from(existing.is_none() && !actor.is_service_key());
+                let should_write = plan.imported.reminders.count(is_same, overwrite);
+                if should_write {
+                    if existing.is_none() && !actor.is_service_key() {
+                        plan.added_reminders += 1;
+                    }
                     plan.ops.push(ActorOp::PutReminder {
                         name: name.clone(),
                         spec: spec.clone(),
@@ -358,7 +365,8 @@ fn plan_keeping_all(
         .into_iter()
         .skip_while(|op| *op == ActorOp::DeleteActor)
         .collect();
-    let mut imported = compare(reader, actor, rows, false, now)?.imported;
+    let overwrite = false;
+    let mut imported = compare(reader, actor, rows, overwrite, now)?.imported;
 
     for counts in [&mut imported.state, &mut imported.reminders] {
         counts.kept += std::mem::take(&mut counts.written);

@@ -1,13 +1,14 @@
 //! Runs the turns that the former owner has handed over ([`EpochHandover`](super::handover)).
 //!
 //! Such a turn is an ordinary one: it holds the actor's lock, its app reads and writes through this
-//! owner, and calls of its chain join it. Only its response goes to another node, its origin. This
-//! owner queries the origin for the outcome, ends the turn, and sends the verdict back
+//! owner, and calls of its reentrancy chain join it. Only its response goes to another node, its
+//! *origin*, which has dispatched it and has its caller. This owner queries the origin for the
+//! outcome, ends the turn, and sends back the *verdict*, whether the response may be released
 //! ([`HandedTurns`]).
 //!
 //! | who fails | what becomes of the turn |
 //! |---|---|
-//! | the origin | it is lost: its held writes are discarded, and its activation ends when the app has responded |
+//! | the origin | it is lost: its buffered writes are discarded, and its activation ends when the app has responded |
 //! | this owner | it is fenced like all turns of the epoch. The origin gets no verdict, and releases no response |
 //! | the host | the origin reports it as lost |
 
@@ -93,8 +94,10 @@ impl InheritedTurns {
         }
     }
 
-    /// Gives the turn its lock and its gate. Returns `None` if the actor has another turn of the
-    /// same notice, which also ends the activation if this one would.
+    /// Gives the turn the actor's lock, and an output gate with its buffered writes.
+    ///
+    /// Returns `None` if another turn from the same hand-over has the lock already. Nothing is lost
+    /// by that: if this turn would end the activation, so does the other one.
     pub fn inherit(&self, turn: HandedTurn) -> Option<InheritedTurn> {
         let HandedTurn {
             actor,
@@ -110,6 +113,7 @@ impl InheritedTurns {
         let config = mailbox_config(self.hosts.catalog().last_config(&actor).unwrap_or_default());
 
         let mut table = self.scheduler.table();
+        // Only a deactivation has no origin, and it is not a call.
         let call = origin.map(|_| table.next_call());
         let entry = InheritedEntry {
             actor: &actor,
@@ -121,9 +125,9 @@ impl InheritedTurns {
             config,
         };
         let start = table.mailboxes.inherit(clock::monotonic(), entry).ok()?;
-        table
-            .inherited
-            .extend(origin.map(|origin| (start.turn, origin)));
+        if let Some(origin) = origin {
+            table.inherited.insert(start.turn, origin);
+        }
         let renewal = TokenRenewal {
             from: token,
             to: table.mailboxes.token(start.activation),
@@ -237,7 +241,8 @@ impl InheritedTurns {
             None => finished.await?,
         }
 
-        // The origin may still get a response from the app, which it must not release.
+        // For a lost or cut-off turn, the origin may still get a response from the app. The error
+        // keeps it from releasing that.
         match end {
             TurnEnd::Done | TurnEnd::NotDispatched => Ok(()),
             TurnEnd::Lost => Err(Error::Unknown(
@@ -251,11 +256,10 @@ impl InheritedTurns {
     /// reached.
     async fn outcome(&self, actor: &ActorKey, origin: TurnOrigin) -> TurnOutcome {
         if origin.node == self.node {
-            let ended = self.handed.outcome(origin.number).await;
-            return ended.map_or(
-                TurnOutcome::without_response(TurnEnd::Cut),
-                |(_, outcome)| outcome,
-            );
+            return match self.handed.outcome(origin.number).await {
+                Some((_, outcome)) => outcome,
+                None => TurnOutcome::without_response(TurnEnd::Cut),
+            };
         }
 
         let message = wire::AwaitTurn {
@@ -280,13 +284,12 @@ impl InheritedTurns {
             number: origin.number,
             error,
         };
-        if let Err(error) = send_with_retries(|| {
+        let send = || {
             self.hosts
                 .links()
                 .request(origin.node, &message, SEND_VERDICT_TIMEOUT)
-        })
-        .await
-        {
+        };
+        if let Err(error) = send_with_retries(send).await {
             tracing::debug!(
                 origin = %origin.node,
                 %error,
@@ -296,8 +299,8 @@ impl InheritedTurns {
     }
 }
 
-/// Sends a request to the origin until it succeeds, at most [`MAX_ATTEMPTS`] times. Both requests
-/// are idempotent, and a link may break although its node is alive.
+/// Sends a request to the origin until it succeeds, at most [`MAX_ATTEMPTS`] times. `AwaitTurn` and
+/// `TurnVerdict` are both idempotent, and a link may break although its node is alive.
 async fn send_with_retries<R, F: Future<Output = Result<R, LinkError>>>(
     send: impl Fn() -> F,
 ) -> Result<R, LinkError> {

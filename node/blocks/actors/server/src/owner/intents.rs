@@ -1,11 +1,13 @@
 //! Reports the changes of reminders that are lost with a turn, although they may come from another
 //! client.
 //!
-//! A request without a context stays in the running turn, because it may be the turn's own. Another
-//! client would never learn that the turn has failed. So the owner commits an *intent* before it
-//! responds, and the turn's commit deletes the intent. Each intent that remains stands for a lost
-//! change, also after a crash: the owner logs it, reports a problem, and lists a registration with
-//! the dropped reminders.
+//! A turn that commits at its end has its writes *held* until then. A reminder change without a
+//! trace context is held with them, because it may be the turn's own. If it came from another
+//! client, that client would never learn that the turn has failed. So the owner commits an
+//! *intent*, a record of the change, before it responds, and the turn's commit deletes the intent.
+//!
+//! Each intent that remains stands for a lost change, even after a crash: the owner logs it,
+//! reports a problem, and adds a lost registration to the list of dropped reminders.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -46,6 +48,7 @@ pub(super) struct ReminderIntents {
     next_number: AtomicU64,
     /// The intents whose changes are not held any more.
     ended: mpsc::Sender<IntentId>,
+    /// The receiving end of `ended`.
     unchecked: Mutex<mpsc::Receiver<IntentId>>,
     reads: OwnerReads,
     writes: Arc<OwnerWrites>,
@@ -172,7 +175,8 @@ impl ReminderIntents {
             for (id, record) in found {
                 match IntentRecord::decode(&record) {
                     Some(_) if self.inherited.lock().contains(&id) => {}
-                    // Both halves of a split have all intents.
+                    // Both halves of a split have all intents. The actor's half reports this one,
+                    // so only delete it here.
                     Some(change) if !self.range.contains(&change.actor) => {
                         self.commit(&change.actor, vec![ActorOp::Intent { id, record: None }])
                             .await?;

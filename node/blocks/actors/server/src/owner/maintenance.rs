@@ -5,6 +5,9 @@
 //! starts a limited number at a time. Every change that makes something due earlier wakes the task.
 //! A call to an active actor does not, because it can only delay the moment when the actor becomes
 //! idle.
+//!
+//! The earliest reminders are in the *due table*, which this task refills from the stored index of
+//! due times.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -142,16 +145,18 @@ impl OwnerMaintenance {
             .expire_permitted(now, BATCH_SIZE, |actor_type| {
                 self.deactivations.try_permit(actor_type)
             });
-        let (due, refill) = match may_fire {
-            true => (
+        let (due, refill) = if may_fire {
+            (
                 table.due.take_due(wall, BATCH_SIZE),
                 table.due.begin_refill(),
-            ),
-            false => (Vec::new(), None),
+            )
+        } else {
+            (Vec::new(), None)
         };
 
         let next_idle = table.mailboxes.next_idle_deadline().unwrap_or(Instant::MAX);
-        // While too many deactivations run, others wait for them.
+        // Idle actors that got no permit for their deactivation are not in `next_idle`, so retry
+        // them soon.
         let retry_at = now.saturating_add(PERMIT_RETRY_DELAY);
         let next_idle = if table.mailboxes.has_passed_over() {
             next_idle.min(retry_at)

@@ -9,8 +9,9 @@
 //!    node that leads again later claims a new epoch.
 //!
 //! A planned move ([`PartitionOwner::hand_over`]) ends the epoch gracefully. Activations and
-//! running turns then continue at the next owner. A split is such a hand-over from this node to
-//! itself: it commits the split before step 2, and the halves claim their next epochs.
+//! running turns then continue at the next owner, which learns of them from a *notice*. A split is
+//! such a hand-over from this node to itself: it commits the split before step 2, and the halves
+//! claim their next epochs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -168,7 +169,10 @@ impl PartitionOwner {
     /// splits.
     async fn claim(&self) -> Result<OwnerLease, ProposeError> {
         if let Some(split) = self.due_split() {
-            if let Some(notice) = self.handover.lock().clone().filter(|_| split.forks) {
+            if let Some(notice) = self.handover.lock().clone()
+                && split.forks
+            {
+                // The child partition inherits activations and turns, too.
                 let [_, child] = self.range().halves();
                 self.context
                     .handovers
@@ -185,8 +189,8 @@ impl PartitionOwner {
 
     /// Returns the split that is due, if this replica can commit it.
     ///
-    /// A corrupt replica could not create the child. It keeps the whole partition until an intact
-    /// one leads.
+    /// A corrupt replica could not create the child partition. It keeps the whole partition until
+    /// an intact one leads.
     fn due_split(&self) -> Option<SplitCommand> {
         let split = self.context.meta.state().due_split(self.range())?;
         let split = SplitCommand {
@@ -275,9 +279,9 @@ impl PartitionOwner {
         self.stop_owning(epoch, change);
     }
 
-    /// Seals the partition at this node's own host. Activations in the local app have no lease that
-    /// could expire, so the host must be notified that the epoch is over. After a planned change it
-    /// removes them only if the next owner does not take them over in time.
+    /// Makes this node's own host refuse the tokens of `epoch`. Activations in the local app have
+    /// no lease that could expire, so the host must be notified that the epoch is over. After a
+    /// planned change it removes them only if the next owner does not take them over in time.
     fn stop_owning(&self, epoch: Epoch, change: OwnershipChange) {
         self.context.hosts.local().seal(&EpochSeal {
             partition: self.id(),
@@ -321,7 +325,7 @@ impl PartitionOwner {
     /// succeeds itself, and inherits its own turns.
     pub(crate) async fn end_epoch(&self, cause: DrainCause) -> EndedEpoch {
         // Held even if there is no epoch to end. Otherwise one could begin meanwhile, and the
-        // transfer would fence its turns.
+        // transfer of the leadership would invalidate its turns.
         let claiming = self.claim_lock.clone().lock_owned().await;
         let deadline = match cause {
             DrainCause::OwnerMove => clock::monotonic().saturating_add(MAX_DRAIN),

@@ -71,8 +71,8 @@ impl OwnerReads {
         .await
     }
 
-    /// Reads all values of an actor. Returns `None` if it is not small, or if the store would need
-    /// long to find that out.
+    /// Reads all values of an actor. Returns `None` if it is too large to be sent along with a
+    /// turn, or if the store would need long to find that out.
     pub async fn small_state(&self, actor: &ActorKey) -> Result<Option<Vec<StateRow>>, Error> {
         const LIMIT: RowLimit = RowLimit {
             rows: MAX_CARRIED_KEYS,
@@ -190,8 +190,9 @@ impl OwnerReads {
         }
     }
 
-    /// Reads from the store's memory. After a miss, `from_disk` makes the read for a blocking
-    /// thread, so that other calls do not wait for the disk.
+    /// Reads from the store's memory with `cached`. After a miss, `from_disk` builds a closure that
+    /// owns its arguments, which then runs on a blocking thread, so that other calls do not wait
+    /// for the disk.
     async fn get<R, F>(
         &self,
         cached: impl FnOnce(&PartitionReader) -> Result<CacheLookup<R>, callboard_storage::Error>,
@@ -266,10 +267,7 @@ fn read_page(
 ) -> Result<ScanPage, callboard_storage::Error> {
     let limit = scan.limit;
     let (rows, more) = match &scan.list {
-        RowList::State {
-            only_actor: only_actor,
-            after,
-        } => {
+        RowList::State { only_actor, after } => {
             let read = |last: Option<&StateRow>, max_rows| {
                 let last = last.map(|row| (row.actor.clone(), row.key.clone()));
                 reader.scan_state(
@@ -282,10 +280,7 @@ fn read_page(
             let (rows, more) = fill_page(limit, read, StateRow::size)?;
             (ScanRows::State(rows), more)
         }
-        RowList::Actors {
-            filter: filter,
-            after,
-        } => {
+        RowList::Actors { filter, after } => {
             let read = |last: Option<&ActorRow>, max_rows| {
                 let query = ActorQuery {
                     namespace: &filter.namespace,

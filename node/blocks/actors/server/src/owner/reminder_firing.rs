@@ -7,7 +7,8 @@
 //! The owner fires the occurrence until the log says that the app has handled it or that it was
 //! dropped. So it fires at least once, never early, and is never skipped silently. An attempt of
 //! the failure policy is used up only if the app was called and responded with an error or not at
-//! all. A missing host, a quarantine, a full mailbox or a change of owner uses up no attempt.
+//! all. A missing host, a quarantine (the app may still run an abandoned handler of the actor), a
+//! full mailbox or a change of owner uses up no attempt.
 //!
 //! A reminder may choose to leave out missed firings. One [`FiringStep`] then covers several
 //! firings, and one commit ends them.
@@ -72,8 +73,8 @@ pub(super) struct ReminderRunner {
 }
 
 impl ReminderRunner {
-    /// Tries once to fire the occurrence. Afterwards the log has its outcome, or the due table has
-    /// it again.
+    /// Tries once to fire the occurrence. Afterwards the log has its outcome, or the *due table*,
+    /// the owner's queue of due reminders, has it again.
     pub async fn fire(self: Arc<Self>, firing: ReminderFiring) {
         if firing.id.actor.is_service_key() {
             return self.fire_at_service(&firing).await;
@@ -224,9 +225,12 @@ impl ReminderRunner {
                 .hosts
                 .catalog()
                 .missed_firings(&self.context.missed_firings, actor, name);
-        let schedule = (choice != MissedFirings::All)
-            .then(|| parse_schedule(actor, reminder))
-            .flatten();
+        // With `All`, each step is one firing, which needs no schedule.
+        let schedule = if choice == MissedFirings::All {
+            None
+        } else {
+            parse_schedule(actor, reminder)
+        };
 
         let overdue = OverdueFiring {
             due,
@@ -292,7 +296,8 @@ impl ReminderRunner {
         let actor = &firing.id.actor;
         let is_job = job::parse_app_id(&actor.actor_type).is_some();
         // A reminder has no calling app and no reentrancy id.
-        let watch = (!is_job).then(|| stats.actor_call("", actor, "remind", None, &mut trace));
+        let (caller, chain) = ("", None);
+        let watch = (!is_job).then(|| stats.actor_call(caller, actor, "remind", chain, &mut trace));
 
         let mut turn = pin!(async {
             match job::parse_app_id(&firing.id.actor.actor_type) {
@@ -350,8 +355,8 @@ impl ReminderRunner {
             cause: None,
             is_still_needed: Some(Arc::new(move || scheduler.table().due.is_current(&current))),
             fired_op: Some(Box::new(outcome_op(firing, reminder, step, None))),
-            // The firing keeps its position in the mailbox. Otherwise a busy actor might never
-            // handle it.
+            // The firing waits without a deadline, and so keeps its position in the mailbox.
+            // Otherwise a busy actor might never handle it.
             ..ActorTurn::new(
                 RequestKind::Reminder,
                 firing.id.actor.clone(),
@@ -391,6 +396,8 @@ impl ReminderRunner {
         };
 
         let mut response = result.map_err(job_error)?;
+        // The job counts as running until the response is dropped, so that a hand-over also waits
+        // for the commit of its outcome.
         response.extensions_mut().insert(Arc::new(running));
         Ok(response)
     }
@@ -403,7 +410,8 @@ impl ReminderRunner {
         step: FiringStep,
         dropped: Option<String>,
     ) {
-        // A firing that was not delivered is left out by the user's own choice.
+        // A firing that was not delivered is left out by the user's own choice, so it is not
+        // reported as a problem.
         if dropped.is_some() && step.should_deliver {
             self.context
                 .tasks

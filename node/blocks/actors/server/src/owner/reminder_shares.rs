@@ -1,4 +1,5 @@
-//! Waits for the permits of reminder turns, and shows which actor types wait.
+//! Waits for the permits of reminder turns, and counts the waiting reminders of each actor type for
+//! operators.
 //!
 //! All types share the permits of [`NodeLimits::reminder_turns`](callboard_config::NodeLimits). If
 //! the handlers of one type hang, its turns can hold them all until they time out. The other types

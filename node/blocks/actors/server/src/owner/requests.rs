@@ -22,8 +22,8 @@ use crate::protocol::load::{BatchOutcome, PartitionLoad};
 use crate::protocol::owner_error::Error;
 use crate::protocol::{ActorRequest, ActorResponse};
 
-/// How long a last save waits for the end of the actor's activation. The app has already responded
-/// to its `DELETE`.
+/// How long a *last save*, the state that an app writes while its node stops, waits for the end of
+/// the actor's activation. The app has already responded to its `DELETE`.
 const ACTIVATION_END_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -158,7 +158,8 @@ impl OwnerRequests {
 
     /// Refuses a request that belongs to another partition, or that a restore holds back.
     fn check_request(&self, actor: &ActorKey, request: &ActorRequest) -> Result<(), Error> {
-        // The rule "only its owner serves a key". The router may not know of a split yet.
+        // Only its owner may serve a key. The router may have sent the request here because it does
+        // not know of a split yet.
         if let ActorRequest::Service(request) = request {
             self.expect_range(request.range)?;
         } else if !self.range.contains(actor) {
@@ -186,7 +187,8 @@ impl OwnerRequests {
         match request {
             ActorRequest::Commit { ops, .. } => hold.refuses(actor, ops),
             ActorRequest::Import { terms, .. } => !hold.admits(terms.run, actor),
-            // A node that starts reads its consumer groups.
+            // The rows of topic shards stay readable, because a node needs its consumer groups from
+            // them in order to start.
             ActorRequest::State { .. } => {
                 hold.covers(actor) && &*actor.namespace != SHARDS_NAMESPACE
             }
@@ -232,7 +234,7 @@ impl OwnerRequests {
     /// Commits the last save of an actor whose activation has ended.
     ///
     /// An app may begin to host the actor during the commit. Its first turn must not begin with the
-    /// state before it.
+    /// state from before this save.
     async fn commit_last_save(
         &self,
         actor: &ActorKey,
@@ -354,11 +356,10 @@ fn correct_times(
     max_offset: Duration,
 ) -> StateWrite {
     let sender_time = write.now;
-    if wall
+    let offset = wall
         .saturating_since(sender_time)
-        .max(sender_time.saturating_since(wall))
-        <= max_offset
-    {
+        .max(sender_time.saturating_since(wall));
+    if offset <= max_offset {
         return write;
     }
 
@@ -425,8 +426,8 @@ fn correct_times(
     }
 }
 
-/// Adds the lead of the log's clock to each expiry. Values expire by that clock, so they would lose
-/// this much time.
+/// Adds `lead`, by which the log's clock is ahead of the owner's, to each expiry. Values expire by
+/// the log's clock, so they would otherwise expire this much too early.
 fn extend_expiries(mut write: StateWrite, lead: Duration) -> StateWrite {
     for op in &mut write.ops {
         if let ActorOp::Upsert {

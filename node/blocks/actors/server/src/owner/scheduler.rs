@@ -5,7 +5,7 @@
 //! other calls stays the same. A deactivation is a turn, too, so no call overlaps it. This is the
 //! "turn-based access" of Dapr's "Actor runtime features".
 //!
-//! The mailboxes are pure code: they decide under the table's lock, and return effects. The
+//! The mailboxes do no I/O: they decide under the table's lock, and return effects. The
 //! scheduler carries these out after it has released the lock. It knows neither the lease nor the
 //! log.
 
@@ -57,9 +57,10 @@ pub(crate) struct TurnScheduler {
     pub(super) maintenance_wake: Notify,
     /// Notified when a turn, a commit or a job has ended while no turns start.
     pub(super) drained: Notify,
-    /// Activations whose turns are cut off.
+    /// The activations whose turns are *cut off*: the owner stops waiting for their responses.
     pub(super) cut_activations: Arc<CancelSet<Activation>>,
-    /// The held writes of activations. An activation ends only after their commits.
+    /// The *output gates*, which buffer the writes of turns that commit at their end. An activation
+    /// ends only after their commits.
     pub(super) gates: ActivationGates,
     /// How many turns of the partition may run at a time.
     max_turns: usize,
@@ -70,6 +71,7 @@ pub(crate) struct TurnScheduler {
 
 impl TurnScheduler {
     pub(super) fn new(context: &OwnerContext, partition: PartitionId, table: OwnerTable) -> Self {
+        // All tokens of the table have its epoch, so any activation number will do.
         let epoch = table.mailboxes.token(Activation(0)).epoch.0;
         let ids = LiveCallId {
             owner: context.node.0,
@@ -371,12 +373,12 @@ impl TurnScheduler {
         let mut by_type: BTreeMap<Arc<str>, Vec<usize>> = BTreeMap::new();
         let mut next_slot = Some(0);
         while let Some(from) = next_slot {
-            let selected;
-            (selected, next_slot) = self
+            let (selected, continue_at) = self
                 .table
                 .lock()
                 .mailboxes
                 .find_matching((from, SLOTS_PER_LOCK), &selects);
+            next_slot = continue_at;
 
             for (actor_type, slot) in selected {
                 by_type.entry(actor_type).or_default().push(slot);
@@ -538,10 +540,11 @@ impl PendingCommit {
 
 impl Drop for PendingCommit {
     fn drop(&mut self) {
-        let mut table = self.0.table.lock();
+        let scheduler = &self.0;
+        let mut table = scheduler.table.lock();
         table.pending_commits -= 1;
         if !table.mailboxes.is_open() {
-            self.0.drained.notify_waiters();
+            scheduler.drained.notify_waiters();
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Lets other crates run work at the owner of a partition, for the length of an epoch.
+//! Lets other crates run work at the owner of a partition, for the length of an epoch. The pub/sub
+//! broker and the workflow engine use this.
 //!
 //! A crate adds an [`OwnerService`] to the node. For each epoch, the service gets an [`OwnedEpoch`]
 //! and makes an [`EpochService`]. That reads rows and proposes commands under the owner's lease, is
@@ -231,9 +232,12 @@ impl OwnedEpoch {
         self.commit_with(key, ops, Vec::new()).await
     }
 
-    /// Commits operations on `key` and on its companions, like [`Self::commit`]. The same entry
-    /// changes [companions](callboard_types::companion_storage_key) of `key`, unless `ops` are
-    /// rejected. The operations of the companions must have no conditions.
+    /// Commits like [`Self::commit`], and changes
+    /// [companions](callboard_types::companion_storage_key) of `key` in the same log entry. These
+    /// are keys that belong to `key`, and are stored in its partition.
+    ///
+    /// If `ops` are rejected, the companions stay unchanged. Their operations must have no
+    /// conditions.
     ///
     /// # Errors
     ///
@@ -281,7 +285,7 @@ impl OwnedEpoch {
     /// types that `has_host` accepts. Call it whenever the result of `has_host` changes. `has_host`
     /// runs under the lock of the owner's table.
     ///
-    /// It takes a scan of the due reminders, and no commit. After a long scan, the next one waits.
+    /// It costs a scan of the due reminders, and no commit. After a long scan, the next one waits.
     pub fn refire(&self, has_host: impl Fn(&str) -> bool) {
         self.scheduler
             .table()
@@ -388,10 +392,9 @@ impl EpochServices {
 
     pub fn notify_imported(&self, actor: &ActorKey) {
         if actor.is_workflow_instance() {
-            self.instances
-                .read()
-                .iter()
-                .for_each(|service| service.on_imported(actor));
+            for service in self.instances.read().iter() {
+                service.on_imported(actor);
+            }
         }
     }
 
@@ -404,7 +407,7 @@ impl EpochServices {
             .find_map(|service| service.clone().fire(firing));
         match handler {
             Some(outcome) => outcome.await,
-            // The node may still be starting.
+            // No service claims the key yet: the node may still be starting.
             None => FiringOutcome::Again,
         }
     }

@@ -1,4 +1,5 @@
-//! Assembles the components of an owner for one epoch. They all share one lease and one table.
+//! Assembles the components of an owner for one epoch. They all share one lease and one table. The
+//! parent module says what each of them does.
 
 use std::sync::Arc;
 
@@ -176,7 +177,8 @@ impl OwnerState {
         self.scheduler.table().mailboxes.activation(actor)
     }
 
-    /// Returns the matching activations in a range of slots, and the slot at which to continue.
+    /// Returns the matching activations in a range of mailbox slots, given as its start and its
+    /// length, and the slot at which to continue.
     pub(crate) fn activations_from(
         &self,
         slots: (usize, usize),

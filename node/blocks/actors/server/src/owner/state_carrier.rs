@@ -1,7 +1,9 @@
-//! Reads the state of a small actor for a turn whose host is on another node.
+//! Reads the state of a small actor for a turn whose host is on another node. The rows travel with
+//! the turn, which saves the app's reads a round trip to the owner.
 //!
 //! [`callboard_actors_core::carried_state`] says why the host may serve reads from these rows. A
-//! turn without rows is always correct, so no error leaves this module.
+//! turn without rows is always correct, so no error leaves this module. The rows include the
+//! uncommitted writes that the activation's output *gate* still holds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,7 +56,7 @@ impl StateCarrier {
         start: &TurnStart,
         host: NodeId,
     ) -> Option<DispatchRows> {
-        // Another call of the chain may write while these rows are in transit.
+        // Another call of the reentrancy chain may write while these rows are in transit.
         let may_be_nested = turn.chain.is_some() && start.chain.is_some();
         if may_be_nested || self.mode == ReadMode::Index {
             return None;
@@ -62,7 +64,8 @@ impl StateCarrier {
 
         let lease = {
             let mut table = self.scheduler.table();
-            if !table.mailboxes.carry_plan(start.turn)?.begin_turn() {
+            let should_carry = table.mailboxes.carry_plan(start.turn)?.begin_turn();
+            if !should_carry {
                 return None;
             }
             *table.lease_ends.get(&host)?
@@ -76,9 +79,8 @@ impl StateCarrier {
                 until: lease.at,
             });
         let now = clock::wall().max(self.reads.reader().clock().ok()?);
-        let Some(state) =
-            state.filter(|state| state.can_carry(now.saturating_add(self.max_clock_advance)))
-        else {
+        let horizon = now.saturating_add(self.max_clock_advance);
+        let Some(state) = state.filter(|state| state.can_carry(horizon)) else {
             self.change_plan(start, CarryPlan::record_unfit);
             return None;
         };
@@ -90,7 +92,7 @@ impl StateCarrier {
     }
 
     /// Learns from the host's response whether the next turns need rows. Returns the response
-    /// without that mark.
+    /// without the extension `StateWasRead` that says so.
     pub fn record_response(
         &self,
         start: &TurnStart,

@@ -30,9 +30,11 @@ pub(super) struct OwnerTable {
     /// The senders that notify each waiting call that its turn begins. The senders are dropped at
     /// the end of the epoch, which wakes the calls.
     pub grants: HashMap<CallId, TurnGrant>,
+    /// The reminders that are due next.
     pub due: DueTable,
-    /// One due reminder of each type of an app that `due` has parked. It proves that the type still
-    /// has work.
+    /// One due reminder for each actor or job type that `due` has *parked*, set aside because it
+    /// has no host. The reminder proves that the type still has work, which is reported to
+    /// operators.
     pub parked: BTreeMap<TypeKey, ReminderId>,
     last_call: u64,
     pub next_wakes: MaintenanceWakes,
@@ -50,11 +52,11 @@ pub(super) struct OwnerTable {
     /// How many [`PendingCommit`](super::scheduler::PendingCommit)s exist.
     pub pending_commits: usize,
     pub phase: HandoverPhase,
-    /// The running entries that began under an earlier epoch, and who waits for their responses.
+    /// The running calls that began under an earlier epoch, and who waits for their responses.
     pub inherited: HashMap<TurnId, TurnOrigin>,
     /// The actors with an inherited turn whose host has not confirmed the new token.
     pub unrenewed: HashSet<ActorKey>,
-    /// The handed-over entries that were dispatched under this epoch, and that the next
+    /// The handed-over calls that were dispatched under this epoch, and that the next
     /// owner ends.
     pub handed: HashMap<TurnId, HandedRequest>,
 }
@@ -69,7 +71,8 @@ pub(super) struct TurnGrant {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HandoverPhase {
     Serving,
-    /// Activations may begin no write. The router sends it again, to this owner or to the next.
+    /// The hand-over waits for the commits in flight, so activations may begin no write. The router
+    /// sends a refused write again, to this owner or to the next.
     Settling,
     /// The epoch has ended gracefully.
     HandedOver,
@@ -156,8 +159,10 @@ impl OwnerTable {
         );
         if self.parked.get(&key) == Some(changed) {
             self.parked.remove(&key);
-            self.due
-                .refire(|namespace, actor_type| (namespace, actor_type) == (&*key.0, &*key.1));
+            let (parked_namespace, parked_type) = key;
+            self.due.refire(|namespace, actor_type| {
+                namespace == &*parked_namespace && actor_type == &*parked_type
+            });
         }
     }
 
@@ -198,18 +203,19 @@ impl OwnerTable {
             .mailboxes
             .admit(clock::monotonic(), request, new_chain_id);
 
-        let granted = matches!(admission, TurnAdmission::Queued { .. }).then(|| {
-            let (sender, granted) = oneshot::channel();
-            self.grants.insert(
-                call,
-                TurnGrant {
-                    turn: turn.clone(),
-                    sender,
-                },
-            );
-            granted
-        });
-        (admission, call, granted)
+        if !matches!(admission, TurnAdmission::Queued { .. }) {
+            return (admission, call, None);
+        }
+
+        let (sender, granted) = oneshot::channel();
+        self.grants.insert(
+            call,
+            TurnGrant {
+                turn: turn.clone(),
+                sender,
+            },
+        );
+        (admission, call, Some(granted))
     }
 }
 

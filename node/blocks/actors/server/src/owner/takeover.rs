@@ -4,8 +4,9 @@
 //!    host does not respond, the node waits until its lease from any earlier owner must have
 //!    expired. A server of leases recovers in the same way (Gray and Cheriton, "Leases", 1989,
 //!    section 2).
-//! 2. After a planned move, it inherits the running turns and the activations that hosts have
-//!    reported. It gives them tokens of its own epoch, so that they continue.
+//! 2. After a planned move, it inherits the running turns that the former owner has listed in its
+//!    *notice*, and the activations that hosts have reported. It gives them tokens of its own
+//!    epoch, so that they continue.
 //! 3. If another turn of an older epoch still runs in an app, its actor waits for the end of that
 //!    turn, for a short time at most.
 
@@ -79,7 +80,8 @@ impl EpochTakeover<'_> {
         };
         let mut sealed = self.seal(&seal, &host_leases, &expired).await;
 
-        // Tokens from before a split do not say in which half their actors are.
+        // Tokens from before a split do not say in which half their actors are, so hosts report
+        // both halves. Keep only this partition's actors.
         let range = self.partition.range(self.context.partitions.map());
         for (_, report) in &mut sealed {
             report
@@ -96,6 +98,7 @@ impl EpochTakeover<'_> {
         ));
         if let Some(mut notice) = notice {
             notice.turns.retain(|turn| range.contains(&turn.actor));
+            // Handed-over turns continue in this epoch, so their actors need not be held for them.
             for (host, report) in &mut sealed {
                 let handed: BTreeSet<_> = notice
                     .turns
@@ -138,7 +141,7 @@ impl EpochTakeover<'_> {
         }
 
         // The former owner may have given leases to hosts that this node does not know.
-        let min_other_hosts = usize::from(!hosts.is_only_node());
+        let min_other_hosts = if hosts.is_only_node() { 0 } else { 1 };
         let leases_end = seal.change.leases_end(
             clock::monotonic(),
             host_leases,
@@ -177,8 +180,8 @@ impl EpochTakeover<'_> {
             expired,
             mut turns,
         } = notice;
-        // A deactivation gives way to a request of the same actor that is in the app, and follows
-        // it.
+        // Inherit deactivations, which have no origin, last. If the same actor has a request in the
+        // app, that gets the lock, and the deactivation follows it.
         turns.sort_by_key(|turn| turn.origin.is_none());
 
         let turns: Vec<_> = turns
@@ -205,7 +208,9 @@ impl EpochTakeover<'_> {
             .filter(|(_, renewals)| !renewals.is_empty())
             .map(|(host, renewals)| async move {
                 let has_responded = sealed.iter().any(|(sealed_host, _)| *sealed_host == host);
-                if !(has_responded && self.context.hosts.renew_tokens(host, &renewals).await) {
+                let is_renewed =
+                    has_responded && self.context.hosts.renew_tokens(host, &renewals).await;
+                if !is_renewed {
                     self.renew_later(&state.scheduler, host, renewals);
                 }
             });
@@ -216,7 +221,8 @@ impl EpochTakeover<'_> {
         }
     }
 
-    /// Takes over an idle activation. Returns `None` if its actor has an inherited turn.
+    /// Takes over an idle activation. Returns `None` if its actor has an inherited turn, or if the
+    /// configuration of its type is unknown.
     fn adopt(
         &self,
         scheduler: &TurnScheduler,
@@ -301,12 +307,12 @@ impl EpochTakeover<'_> {
             .iter()
             .flat_map(|(host, report)| report.running.iter().map(move |turn| (*host, turn)));
         for (host, turn) in old_turns {
-            if scheduler
+            let is_held = scheduler
                 .table()
                 .mailboxes
                 .hold(&turn.actor, turn.chain.clone())
-                .is_ok()
-            {
+                .is_ok();
+            if is_held {
                 busy.entry(&turn.actor).or_default().push(host);
             }
         }

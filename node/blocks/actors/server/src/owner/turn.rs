@@ -6,6 +6,9 @@
 //! The lease is checked three times: before the dispatch, before the first byte goes to this node's
 //! app, and before the response is released. If the partition is handed over meanwhile, the next
 //! owner ends the turn and makes the last check ([`TurnRunner::end_turn`]).
+//!
+//! A turn is *gated* if an output gate holds its writes back, so that they commit together at its
+//! end (`turn_commits`). It is *cut* off when the node stops waiting for the app.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -106,7 +109,9 @@ impl TurnRunner {
         let gate = self.gate_for(&turn, config);
 
         // The turn continues if the caller leaves.
-        let mut caller = WaitingCaller(Some(&turn));
+        let mut caller = WaitingCaller {
+            unfinished_turn: Some(&turn),
+        };
         let work = {
             let runner = self.clone();
             let turn = turn.clone();
@@ -122,13 +127,14 @@ impl TurnRunner {
         tokio::select! {
             biased;
             response = self.tasks.run_to_completion("turn", work).until_stop() => {
-                caller.0 = None;
+                caller.unfinished_turn = None;
                 response
             }
             () = self.drain.stopped() => Err(Error::Cut),
             Some(limit) = sleep_if_some(turn.response_timeout) => {
-                // This must not count as a failed attempt. The event could be parked, and have its
-                // effect again later.
+                // The event may still commit, so this must not count as a failed attempt. Otherwise
+                // the broker could park the event as failed, and a later redelivery would repeat
+                // its effect.
                 if turn.event.is_some() && gate.is_committing() {
                     return Err(Error::Unknown("the time-out has ended during the commit".into()));
                 }
@@ -141,6 +147,8 @@ impl TurnRunner {
     /// type, and the call's permit.
     fn accept(&self, turn: &ActorTurn) -> Result<(ActorTypeConfig, Option<FairPermit>), Error> {
         let hosts = self.hosts.catalog();
+        // The only host of a type no longer offers it while it stops, but still serves the calls
+        // that its running turns need.
         let last_config = || turn.last_host.and_then(|_| hosts.last_config(&turn.actor));
         let config = hosts
             .type_config(&turn.actor)
@@ -156,7 +164,8 @@ impl TurnRunner {
 
         self.moves.leave_if_withdrawn(&turn.actor);
 
-        // A call from inside a turn needs no permit: the running turn may need it to end.
+        // A call from inside a turn needs no permit: the running turn may need this call in order
+        // to end.
         if turn.chain.is_some() {
             return Ok((config, None));
         }
@@ -197,7 +206,8 @@ impl TurnRunner {
         mut start: TurnStart,
         gate: &TurnGate,
     ) -> Result<Response<Bytes>, Error> {
-        // The hosts that have quarantined the actor.
+        // The hosts that have quarantined the actor, because they may still run an abandoned
+        // handler of it.
         let mut avoided = Vec::new();
         loop {
             let started = self.scheduler.guard_turn(start.turn);
@@ -242,8 +252,8 @@ impl TurnRunner {
                 return self.end_turn(turn, started, gated, end, response).await;
             }
 
-            // The host has refused the activation. It does so with all that come after the next
-            // owner's seal.
+            // The host has refused the activation. If the epoch is over, a new activation would be
+            // refused, too, once the next owner has announced itself to the host.
             if self.scheduler.is_over() {
                 let response = Err(Error::NotServing(self.scheduler.partition()));
                 return Box::pin(self.end_turn(
@@ -292,16 +302,20 @@ impl TurnRunner {
                 let finished = self.finish(started, gated, outcome).await;
                 // A hand-over must wait until the firing is committed, or the next owner would
                 // repeat it.
-                if let (Ok(response), Some(_)) = (&mut result, &turn.fired_op) {
+                if let Ok(response) = &mut result
+                    && turn.fired_op.is_some()
+                {
                     response.extensions_mut().insert(Arc::new(pending));
                 }
                 finished
             }
             TurnEnding::HandedOver(request) => {
-                outcome.after_turn = turn
-                    .fired_op
-                    .clone()
-                    .filter(|_| result.as_ref().is_ok_and(is_success));
+                let has_succeeded = result.as_ref().is_ok_and(is_success);
+                outcome.after_turn = if has_succeeded {
+                    turn.fired_op.clone()
+                } else {
+                    None
+                };
                 Box::pin(request.end(outcome)).await
             }
             TurnEnding::EpochOver if end == TurnEnd::NotDispatched => {
@@ -471,11 +485,12 @@ impl TurnRunner {
             Err(HostError::Unwanted) => (Err(Error::Unwanted), not_dispatched),
             Err(HostError::Callback(refusal)) => (Err(Error::Callback(refusal)), not_dispatched),
             Err(HostError::Lapsed) => {
-                let not_sent = |()| Error::App(AppError::NotSent(HostError::Lapsed.to_string()));
-                (
-                    Err(self.lease.check().map_or_else(Error::from, not_sent)),
-                    not_dispatched,
-                )
+                // If the owner's own lease has lapsed, report that instead of the host's.
+                let error = match self.lease.check() {
+                    Ok(()) => Error::App(AppError::NotSent(HostError::Lapsed.to_string())),
+                    Err(lease_error) => Error::from(lease_error),
+                };
+                (Err(error), not_dispatched)
             }
             Err(HostError::Full) => (Err(TurnRefusal::TooManyActivations.into()), not_dispatched),
             Err(HostError::Cut) => (Err(Error::Cut), DispatchEnd::Ended(TurnEnd::Lost)),
@@ -585,7 +600,9 @@ impl TurnRunner {
             );
             tracked.mark_running(start.host);
 
-            if let (false, Some(host)) = (start.opens, start.host) {
+            if !start.opens
+                && let Some(host) = start.host
+            {
                 let token = scheduler.table().mailboxes.token(start.activation);
                 scheduler
                     .deactivate_at_host(host, &actor, token, OngoingTurns::Finish)
@@ -616,15 +633,16 @@ fn turn_without_call(kind: RequestKind, actor: &ActorKey, deadline: Instant) -> 
 
 /// A guard that exists while a caller waits. After the caller has left, the body still counts as
 /// held memory until the turn ends. Otherwise callers that leave at once could use up all memory.
-struct WaitingCaller<'a>(Option<&'a ActorTurn>);
+struct WaitingCaller<'a> {
+    /// `None` once the caller has its response.
+    unfinished_turn: Option<&'a ActorTurn>,
+}
 
 impl Drop for WaitingCaller<'_> {
     fn drop(&mut self) {
-        if let Some(turn) = self.0 {
-            let _ = turn
-                .abandoned_body
-                .0
-                .set(HeldMemory::without_limit(turn.call.body.len() as u64));
+        if let Some(turn) = self.unfinished_turn {
+            let memory = HeldMemory::without_limit(turn.call.body.len() as u64);
+            let _ = turn.abandoned_body.0.set(memory);
         }
     }
 }

@@ -1,17 +1,17 @@
 //! Commits at the end of a turn, for the types that `--commit-at-turn-end` names, and for turns
-//! that handle an event.
+//! that handle a pub/sub event or a call with an idempotency key.
 //!
-//! The writes of a turn wait in the gate of its activation. When the app has responded with
-//! success, the turn ends and the next one starts. The response waits until all that the turn has
-//! written or could read is durable.
+//! The writes of a turn are *held* in the output *gate* of its activation, a buffer of uncommitted
+//! writes. When the app has responded with success, the turn ends and the next one starts. The
+//! response waits until all that the turn has written or could read is durable.
 //!
 //! SDKs keep state in memory. So if held writes are lost, because their turn or their commit has
 //! failed, the activation ends and may not write any more: its `DELETE` handler could save them
 //! after all.
 //!
-//! The mark of an event joins the writes of its turn, if the turn succeeds. So the event has its
-//! effect exactly once, however often it is delivered. The idempotency key of a call joins them in
-//! the same way, with the response.
+//! The *mark* of an event, the record that the actor has handled it, joins the writes of its turn,
+//! if the turn succeeds. So the event has its effect exactly once, however often it is delivered.
+//! The idempotency key of a call joins them in the same way, with the response.
 
 mod commit_order;
 mod gated_turn;
@@ -153,25 +153,32 @@ impl TurnCommits {
         }
         let event = match &turn.event {
             None => HandledEvent::None,
-            Some(mark)
-                if turn_events::has_seen(&gate, &self.reads, mark, self.tasks.problems())
-                    .await? =>
-            {
-                HandledEvent::Repeat
+            Some(mark) => {
+                let has_seen =
+                    turn_events::has_seen(&gate, &self.reads, mark, self.tasks.problems()).await?;
+                if has_seen {
+                    HandledEvent::Repeat
+                } else {
+                    HandledEvent::First(mark.clone())
+                }
             }
-            Some(mark) => HandledEvent::First(mark.clone()),
         };
         let keyed = match &turn.key {
             Some(key) => Some(turn_keys::look_up(&gate, &self.reads, &self.writes, key).await?),
             None => None,
         };
 
-        // An earlier turn may have deleted the reminder, and the due table learns that only from
-        // the log.
+        // A reminder waits for the commits of earlier turns. One of them may have deleted the
+        // reminder, and the table of due reminders learns that only from the log.
         let is_reminder = turn.kind == RequestKind::Reminder;
         let begin = move |held: &mut HeldOps| {
-            let begun = (!is_reminder || held.is_settled()).then(|| held.begin_turn());
-            begun.filter(|begun| *begun != Err(GateRefusal::Full))
+            if is_reminder && !held.is_settled() {
+                return None;
+            }
+
+            let begun = held.begin_turn();
+            let must_wait = begun == Err(GateRefusal::Full);
+            if must_wait { None } else { Some(begun) }
         };
         gate.wait_until(begin)
             .await
@@ -230,11 +237,8 @@ impl TurnCommits {
         // The former owner's gate had the same limits. If this one refuses all the same, the turn
         // must not commit.
         let mut held = gate.held();
-        if held
-            .begin_turn()
-            .and_then(|()| held.hold(None, batch))
-            .is_err()
-        {
+        let restored = held.begin_turn().and_then(|()| held.hold(None, batch));
+        if restored.is_err() {
             held.fail();
         }
         drop(held);
@@ -300,6 +304,9 @@ impl TurnCommits {
         let _pending = self.scheduler.begin_write()?;
         let mut batch = self.build_batch(&gate, &write).await;
 
+        // A write that is not certainly the turn's own may come from another client. Commit an
+        // intent for each of its reminder changes, so that their loss with a failed turn is
+        // reported.
         let mut intents = Vec::new();
         if let Ok(batch) = &mut batch
             && author.origin != WriteOrigin::Turn
@@ -317,7 +324,8 @@ impl TurnCommits {
 
         let (hold_result, is_repeat) = {
             let mut held = gate.held();
-            // A repeated write gets its first response, although its own reminder exists by now.
+            // A repeated write gets its first response, even if `build_batch` has refused it
+            // because its own reminder exists by now.
             match held.known_result(author.number) {
                 Some(response) => (response, true),
                 None => (held.hold(author.number, batch?), false),

@@ -1,6 +1,10 @@
 //! The output gate's checks on the event that a turn handles, and on the events that it publishes.
 //!
-//! The log checks both, too. But there a refusal fails all turns that share the commit.
+//! The *gate* buffers the writes of turns until they commit. The log checks both, too. But there a
+//! refusal fails all turns that share the commit.
+//!
+//! To detect repeated events, an actor keeps a *mark* for each topic shard and subscription: the
+//! *stamp*, or place in the shard's order, of the last event that it has handled.
 
 use callboard_base::problems::{NodeProblems, Problem};
 use callboard_machine::partition::topic::{
@@ -18,9 +22,9 @@ use crate::protocol::owner_error::Error;
 /// Whether an earlier turn of the actor has handled the event. The commit of that turn may still be
 /// in flight, so the gate is read before the store.
 ///
-/// Another subscription begins without marks. If the actor may have had the event under a similar
-/// one, this is listed as a problem. The turn runs all the same, because the older mark does not
-/// prove it.
+/// A new or changed subscription begins without marks. If the actor may have had the event under a
+/// similar one, this is listed as a problem. The turn runs all the same, because the older mark
+/// does not prove it.
 pub(super) async fn has_seen(
     gate: &ActivationGate,
     reads: &OwnerReads,
@@ -73,9 +77,10 @@ fn held_marks(gate: &ActivationGate, target_shard: &ShardKey) -> Vec<(String, Ev
         else {
             return None;
         };
-        seen_stamp(op)
-            .filter(|_| shard == target_shard)
-            .map(|stamp| (group.clone(), stamp))
+        if shard != target_shard {
+            return None;
+        }
+        Some((group.clone(), seen_stamp(op)?))
     };
 
     gate.held()
@@ -84,9 +89,9 @@ fn held_marks(gate: &ActivationGate, target_shard: &ShardKey) -> Vec<(String, Ev
         .collect()
 }
 
-/// Whether two marks have the same group or the same expression. The name of a mark is its group, a
-/// NUL, and the hash of the subscription's `actorId`. A further NUL in `other` says that the broker
-/// has begun new marks on purpose.
+/// Whether two marks have the same group or the same `actorId` expression. The name of a mark is
+/// its group, a NUL, and the hash of the subscription's `actorId`. A further NUL in `other` says
+/// that the broker has begun new marks on purpose.
 fn is_similar(name: &str, other: &str) -> bool {
     let Some((group, hash)) = name.rsplit_once('\0') else {
         return false;
@@ -144,9 +149,9 @@ fn seen_stamp(op: &ActorOp) -> Option<EventStamp> {
     })
 }
 
-/// Refuses events for which the shard has no capacity now. Otherwise it lifts a limit that refuses,
-/// so that the commit cannot fail by it. The shard may then exceed its limit by the events that
-/// gates hold at this moment.
+/// Refuses events for which the shard has no capacity now. Otherwise it changes `limit` from
+/// refusing to admitting, so that the later commit cannot fail on it. The shard may then exceed its
+/// limit by the events that gates hold at this moment.
 pub(super) async fn admit_events(
     reads: &OwnerReads,
     shard: &ShardKey,
@@ -171,7 +176,8 @@ pub(super) async fn admit_events(
             return Ok(true);
         }
 
-        // The head does not know of the latest deliveries.
+        // The counts in the shard's head lag behind the latest deliveries, so count again from the
+        // cursor of the slowest group.
         let Some(slowest) = groups.values().map(|group| group.cursor).min() else {
             return Ok(false);
         };

@@ -1,5 +1,5 @@
-//! Tracks whether a turn runs behind an output gate, and whether a commit of its writes may be in
-//! flight.
+//! Tracks whether a turn runs behind an *output gate*, which buffers its writes until its end, and
+//! whether a commit of its writes may be in flight.
 //!
 //! The turn and its caller share this. A caller that stops waiting must not report a failure while
 //! a commit is possible.
@@ -27,7 +27,7 @@ impl TurnGate {
     /// Creates the gate of a turn that handles an event.
     ///
     /// An earlier turn of the same event may still commit. So this gate counts as committing until
-    /// the turn has found that the actor has no mark of the event.
+    /// the turn has found that the actor has not handled the event yet.
     pub fn for_event() -> Self {
         Self::Present {
             is_committing: Arc::new(AtomicBool::new(true)),

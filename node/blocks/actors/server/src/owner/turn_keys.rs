@@ -38,8 +38,8 @@ pub(super) enum KeyedCall {
     Resolved(Box<Result<Response<Bytes>, Error>>),
 }
 
-/// Looks the key up. The commit of the first attempt may still be in flight, so the gate is read
-/// before the store.
+/// Looks the key up. The commit of the first attempt may still be in flight, so the output gate,
+/// which has the uncommitted writes, is read before the store.
 pub(super) async fn look_up(
     gate: &ActivationGate,
     reads: &OwnerReads,
@@ -86,11 +86,9 @@ pub(super) fn store_response_op(key: &IdempotencyKey, response: &Response<Bytes>
         crowded: false,
         ..convert::encode_response(response.clone())
     };
-    use_op(
-        key,
-        (wire_response.encoded_len() <= MAX_RESPONSE_BYTES)
-            .then(|| wire_response.encode_to_vec().into()),
-    )
+    let fits = wire_response.encoded_len() <= MAX_RESPONSE_BYTES;
+    let stored_response: Option<Bytes> = fits.then(|| wire_response.encode_to_vec().into());
+    use_op(key, stored_response)
 }
 
 pub(super) fn refusal_error(refusal: KeyRefusal) -> Error {
@@ -109,6 +107,7 @@ fn check_usage(keys: u64, bytes: u64) -> Result<(), Error> {
     }
 }
 
+/// Builds the operation that uses up the key. It sets no limit, because `check_usage` has run.
 fn use_op(key: &IdempotencyKey, response: Option<Bytes>) -> ActorOp {
     ActorOp::Key(KeyOp::Use {
         key: Box::new(key.clone()),

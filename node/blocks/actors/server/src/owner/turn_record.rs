@@ -39,7 +39,8 @@ impl TurnRecord {
 
         let arrived = clock::monotonic_and_wall();
         let tracked = tracker.track(&turn.actor, turn.kind.into(), Some(turn.clone()), arrived);
-        let watch = stats.mailbox(&turn.actor, turn.call.uri.path(), context, arrived.0);
+        let (arrived_at, _) = arrived;
+        let watch = stats.mailbox(&turn.actor, turn.call.uri.path(), context, arrived_at);
         Self {
             watch,
             tracked,
@@ -62,8 +63,8 @@ impl TurnRecord {
         self.watch.waited_until()
     }
 
-    /// Records that the turn is sent to its host. `headers` get the mark by which the turn's own
-    /// calls and writes are recognised.
+    /// Records that the turn is sent to its host. `headers` get a mark in their trace context, by
+    /// which the turn's own calls and writes are recognised.
     pub fn record_dispatch(
         &self,
         turn: &ActorTurn,

@@ -1,5 +1,9 @@
 //! Commits the writes of actors. The owner proposes a command under its epoch, and responds when
 //! the command has been applied. A write continues if its caller leaves.
+//!
+//! The write of an activation is first *announced* to the actor's mailbox, which starts no further
+//! turn until the outcome is known. This module also decides whether the disk has space for a
+//! write.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +39,8 @@ pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long a response or a commit waits if the owner lease has lapsed and may still be renewed. In
 /// an overloaded cluster the renewal can take seconds.
 pub(super) const LEASE_CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum number of companions in one entry. Their keys add less than 1 MiB to it.
+/// The maximum number of *companions* in one entry: keys with index rows about an actor, which
+/// change together with it. Their keys add less than 1 MiB to it.
 const MAX_COMPANIONS: usize = 160;
 
 /// Operations on one actor that become one command in the log.
@@ -143,8 +148,8 @@ impl OwnerWrites {
         }
     }
 
-    /// Refuses to copy stored events while the disk is full. Until then they may use the reserve,
-    /// because a trim follows.
+    /// Refuses to add rows or to copy stored events while the disk is full. While it is only nearly
+    /// full, copies may use the reserve, because the originals are trimmed afterwards.
     pub fn check_space_for_copies(&self, ops: &[ActorOp]) -> Result<(), Error> {
         let needs_space = |op: &ActorOp| {
             op.added_bytes() > 0
@@ -166,7 +171,7 @@ impl OwnerWrites {
         }
     }
 
-    /// Returns the hold that the latest restore has placed on the partition.
+    /// Returns which data of the partition the latest restore has reserved for its exclusive use.
     pub fn restore_hold(&self) -> Arc<RestoreHold> {
         self.partition.hold()
     }
@@ -217,6 +222,7 @@ impl OwnerWrites {
         }
         if token.epoch != self.lease.epoch() {
             // After `Fenced`, the host sends the write again only if it has the new token already.
+            // While that token is on its way, `NotServing` makes the router retry instead.
             let awaits_token = table.unrenewed.contains(actor);
             return Err(if awaits_token {
                 Error::NotServing(self.partition.id())
@@ -371,8 +377,9 @@ impl OwnerWrites {
         }
     }
 
-    /// Commits a load as one entry. The error is `Rejected` if any of its writes has not taken
-    /// effect. `turns` end when the outcome is known, even if the caller has left.
+    /// Commits the rows of a restore or an import as one log entry. The error is `Rejected` if any
+    /// of its writes has not taken effect. `turns` end when the outcome is known, even if the
+    /// caller has left.
     pub async fn commit_batch(
         &self,
         load: PartitionLoad,
@@ -411,9 +418,9 @@ impl OwnerWrites {
 
         let commit = async move {
             let response = partition.propose(PartitionCommand::Batch(batch)).await;
-            turns
-                .into_iter()
-                .for_each(|turn| turn.finish(TurnEnd::Done));
+            for turn in turns {
+                turn.finish(TurnEnd::Done);
+            }
             response
         };
         match self.tasks.run_to_completion("batch", commit).await {
@@ -440,8 +447,9 @@ impl OwnerWrites {
         self.settled.notify_waiters();
     }
 
-    /// Refuses more writes of an activation whose instance is gone, and waits for those that are
-    /// in flight. Otherwise such a write could be applied after the next write of the turn.
+    /// Refuses more writes of an activation whose instance is gone, and waits for those that are in
+    /// flight. Otherwise such a write could be applied after the write of the exclusive turn that
+    /// calls this.
     pub async fn end_writes(&self, actor: &ActorKey, activation: Activation) {
         self.scheduler
             .table()

@@ -53,7 +53,7 @@ pub struct ActorTurn {
     /// begun.
     pub(crate) begins_by: Instant,
     /// The node that the call comes from, if it stops and its app is the only host of the actor's
-    /// type. A turn that runs there may need this call to end.
+    /// type. A turn that runs there may need this call in order to end.
     pub(crate) last_host: Option<NodeId>,
     /// Checks that the turn is still needed. Called right before the dispatch, because a reminder
     /// may be deleted while its turn waits.
@@ -100,7 +100,8 @@ impl ActorTurn {
         }
     }
 
-    /// Whether the turn must run behind an output gate, whatever its type is.
+    /// Whether the turn must run behind an output gate, which commits its writes together at its
+    /// end, whatever its type is.
     pub(crate) fn needs_gate(&self) -> bool {
         self.event.is_some() || self.key.is_some()
     }
@@ -166,7 +167,8 @@ fn admission_deadline(deadline: Option<Instant>) -> Instant {
         .min(now.saturating_add(MAX_WAIT))
 }
 
-/// The memory of a turn's body, once its caller has left. A copy of a turn has a caller again.
+/// Counts a turn's body against the node's memory limit once its caller has left. A clone starts
+/// empty, because a copy of a turn has a caller again.
 #[derive(Default)]
 pub(crate) struct AbandonedBodyMemory(pub OnceLock<HeldMemory>);
 

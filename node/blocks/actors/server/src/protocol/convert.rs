@@ -255,7 +255,8 @@ pub(crate) fn decode_tick(tick: wire::Tick) -> TickRef {
     }
 }
 
-/// Encodes an instant as the milliseconds left until it.
+/// Encodes an instant as the milliseconds left until it, because nodes do not share a monotonic
+/// clock.
 pub(crate) fn encode_instant(instant: Instant, now: Instant) -> u64 {
     if instant == Instant::MAX {
         u64::MAX

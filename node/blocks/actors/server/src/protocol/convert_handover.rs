@@ -1,5 +1,9 @@
 //! Converts the messages that one owner of a partition exchanges with the next, as
 //! [`convert`] does for all others.
+//!
+//! The *notice* lists the turns that still run, each with its *gate* of uncommitted writes and its
+//! *origin*, the node that waits for the app's response. The origin later reports the *outcome* of
+//! the turn. The types are in `handover`.
 
 use bytes::Bytes;
 use callboard_actors_core::fence::ExpiredHosts;
@@ -244,6 +248,7 @@ pub(crate) fn decode_outcome(
         turn_outcome::End::Lost => TurnEnd::Lost,
         turn_outcome::End::Cut => TurnEnd::Cut,
     };
+    // The getter returns a default for an absent field, so check the raw field for presence.
     let held_writes = match outcome.held_writes.map(|_| outcome.held_writes()) {
         None => None,
         Some(turn_outcome::HeldWrites::Commit) => {

@@ -1,5 +1,8 @@
 //! Sends errors between nodes. The other node decodes the same error, so a client gets the same
 //! text wherever the owner is.
+//!
+//! On the wire, an error is a code with three general fields, `text`, `number` and `other`, whose
+//! meaning depends on the code.
 
 use std::time::Duration;
 
@@ -21,11 +24,11 @@ use super::owner_error::Error;
 pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
     let owner = owner.map_or(0, |owner| owner.0);
     let plain = |code| (code, String::new(), 0, 0);
+    let with_text = |code: Code, text: &str| (code, text.to_owned(), 0, 0);
+    let with_number = |code: Code, number: u64| (code, String::new(), number, 0);
 
     let (code, text, number, other) = match error {
-        Error::NotServing(partition) => {
-            (Code::NotServing, String::new(), u64::from(partition.0), 0)
-        }
+        Error::NotServing(partition) => with_number(Code::NotServing, u64::from(partition.0)),
         Error::Cut => plain(Code::Cut),
         Error::NoHost => plain(Code::NoHost),
         Error::Quarantined => plain(Code::Quarantined),
@@ -41,22 +44,23 @@ pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
         Error::NoTurn(waited, obstacle) => {
             (Code::NoTurn, obstacle.clone(), encode_duration(*waited), 0)
         }
-        Error::Deadlock(cycle) => (Code::Deadlock, cycle.clone(), 0, 0),
+        Error::Deadlock(cycle) => with_text(Code::Deadlock, cycle),
         Error::App(error) => {
             return ActorError {
                 owner,
                 ..encode_app_error(error)
             };
         }
-        Error::Unknown(reason) => (Code::OutcomeUnknown, reason.to_string(), 0, 0),
+        Error::Unknown(reason) => with_text(Code::OutcomeUnknown, reason),
         Error::Fenced => plain(Code::Fenced),
         Error::Rejected(CommandRejection::Restoring) => plain(Code::Restoring),
         Error::Rejected(CommandRejection::ReminderExists { name }) => {
-            (Code::ReminderExists, name.clone(), 0, 0)
+            with_text(Code::ReminderExists, name)
         }
         Error::Rejected(CommandRejection::StaleWrite { given, last }) => {
             (Code::StaleWrite, String::new(), *given, *last)
         }
+        // `other` says whether there is a revision.
         Error::Rejected(CommandRejection::Unexpected { key, revision }) => (
             Code::Unexpected,
             key.clone(),
@@ -64,21 +68,21 @@ pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
             u64::from(revision.is_some()),
         ),
         Error::Rejected(CommandRejection::Key(refusal)) => {
-            (Code::KeyRefused, String::new(), *refusal as u64, 0)
+            with_number(Code::KeyRefused, *refusal as u64)
         }
         Error::Rejected(CommandRejection::Topic(rejection)) => match rejection {
-            TopicRejection::BacklogFull { topic } => (Code::BacklogFull, topic.clone(), 0, 0),
+            TopicRejection::BacklogFull { topic } => with_text(Code::BacklogFull, topic),
             TopicRejection::AlreadySeen => plain(Code::AlreadySeen),
             TopicRejection::TooManyGroups => plain(Code::TooManyGroups),
         },
-        Error::TooLarge(reason) => (Code::TooLarge, reason.clone(), 0, 0),
+        Error::TooLarge(reason) => with_text(Code::TooLarge, reason),
         Error::Unwanted => plain(Code::Unwanted),
         Error::Callback(CallbackRefusal::Closed) => plain(Code::CallbackClosed),
         Error::Callback(CallbackRefusal::Unlisted) => plain(Code::CallbackUnlisted),
-        Error::TopicBudgetFull(topic) => (Code::TopicBudgetFull, topic.clone(), 0, 0),
-        Error::TooManyReminders(limit) => (Code::TooManyReminders, String::new(), *limit as u64, 0),
+        Error::TopicBudgetFull(topic) => with_text(Code::TopicBudgetFull, topic),
+        Error::TooManyReminders(limit) => with_number(Code::TooManyReminders, *limit as u64),
         Error::DiskFull => plain(Code::DiskFull),
-        Error::Storage(text) => (Code::Storage, text.clone(), 0, 0),
+        Error::Storage(text) => with_text(Code::Storage, text),
     };
 
     ActorError {
@@ -203,7 +207,8 @@ pub fn decode_host_error(error: ActorError) -> HostError {
         Code::AppTooLarge => HostError::App(AppError::TooLarge {
             limit: error.number,
         }),
-        // A host does not send the other codes, so the outcome is not known.
+        // Of these, a host sends only `AppLost`. The others are treated like it: the outcome is not
+        // known.
         Code::AppLost
         | Code::Unspecified
         | Code::NotServing

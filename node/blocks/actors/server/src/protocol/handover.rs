@@ -1,5 +1,8 @@
 //! The data that an owner passes to the next one in a planned handover, so that activations and
 //! running turns can continue there.
+//!
+//! A turn that commits at its end has an *output gate*, which *holds* its writes until then. These
+//! writes move with the turn.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
@@ -30,14 +33,14 @@ pub struct HandoverNotice {
     pub turns: Vec<HandedTurn>,
 }
 
-/// One running entry of a turn, as the next owner gets it.
+/// One running call of a turn, as the next owner gets it. A reentrant turn may have several.
 #[derive(Debug, Clone, PartialEq)]
 pub struct HandedTurn {
     /// The actor whose lock it holds.
     pub actor: ActorKey,
     /// The kind of the turn, never [`TurnKind::Exclusive`].
     pub kind: TurnKind,
-    /// The chain whose calls may join the turn.
+    /// The reentrancy chain whose calls may join the turn.
     pub chain: Option<ReentrancyId>,
     /// The node whose app runs it.
     pub host: NodeId,
@@ -112,8 +115,8 @@ impl TurnOutcome {
 /// What becomes of the writes that a gate holds for a turn.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum HeldWrites {
-    /// The turn has succeeded. These operations join the commit: the mark of its event, or its
-    /// idempotency key.
+    /// The turn has succeeded. These operations join the commit: the record that its event was
+    /// handled, or its idempotency key.
     Commit(Vec<ActorOp>),
     /// The turn has failed. If it has written nothing, its activation continues.
     DiscardIfAny,
@@ -121,7 +124,7 @@ pub(crate) enum HeldWrites {
     Discard,
 }
 
-/// The message by which a new owner fences earlier epochs at every host.
+/// The message by which a new owner makes every host refuse the tokens of earlier epochs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EpochSeal {
     /// The partition that the owner has claimed.
@@ -137,8 +140,8 @@ pub struct EpochSeal {
     pub ancestors: Vec<AncestorEpoch>,
 }
 
-/// The record that a process that held the shared store leaves for the process that opens the same
-/// directory next.
+/// The record that one process leaves for the next one that opens the *shared store*, the storage
+/// of all nodes of a machine.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct StoreHandover {
     /// One notice for each partition that the process owned.

@@ -29,7 +29,8 @@ pub enum Error {
     /// The timer of this tick no longer exists. Nothing reached the app.
     #[error("the timer no longer exists")]
     Unwanted,
-    /// The call comes from the ingress, and its method is not open. Nothing reached the app.
+    /// The call comes from the ingress, and its method is not open to external clients. Nothing
+    /// reached the app.
     #[error(transparent)]
     Callback(CallbackRefusal),
     #[error(transparent)]

@@ -1,5 +1,8 @@
-//! Requests that carry the rows of many actors: from a command to a node, and from there to the
-//! owner of each partition.
+//! Requests that carry the rows of many actors, for a restore or an import: from a CLI command to a
+//! node, and from there to the owner of each partition.
+//!
+//! Keys of the state API travel in the same way, because they are stored in *buckets* that have an
+//! actor key.
 
 use bytes::Bytes;
 use callboard_machine::partition::{ActorCommand, ActorOp, RestoreHold};
@@ -43,9 +46,11 @@ impl LoadedActor {
             return Err(InvalidMessage::Missing("actor type or id"));
         }
 
-        let starts_with_delete = ops.first() == Some(&ActorOp::DeleteActor);
-        let mut rows = ops.iter().skip(usize::from(starts_with_delete));
-        if !rows.all(|op| matches!(op, ActorOp::Upsert { .. } | ActorOp::PutReminder { .. })) {
+        let rows = ops.strip_prefix(&[ActorOp::DeleteActor]).unwrap_or(&ops);
+        if !rows
+            .iter()
+            .all(|op| matches!(op, ActorOp::Upsert { .. } | ActorOp::PutReminder { .. }))
+        {
             let why = "an import may only write state and reminders".to_owned();
             return Err(InvalidMessage::Malformed {
                 what: "command",
@@ -99,8 +104,8 @@ impl BatchOutcome {
         }
     }
 
-    /// Counts the rows of an actor or bucket. Companions are not counted, because users do not see
-    /// them.
+    /// Counts the rows of an actor or bucket. *Companions*, the index rows about an actor, are not
+    /// counted, because users do not see them.
     pub fn count(&mut self, actor: &ActorKey, rows: ImportedRows) {
         if actor.is_companion() {
             return;
@@ -118,7 +123,8 @@ impl BatchOutcome {
 pub(crate) struct PartitionLoad {
     /// The minimum revision of the values that the partition writes from now on.
     pub revision_floor: u64,
-    /// The hold that replaces the partition's current one, if any.
+    /// Begins or ends a restore's exclusive use of the partition's data. `None` leaves that as it
+    /// is.
     pub hold: Option<RestoreHold>,
     pub terms: LoadTerms,
     pub actors: Vec<LoadedActor>,

@@ -34,7 +34,8 @@ pub enum Error {
          --orphan-timeout"
     )]
     Quarantined,
-    /// The mailbox has no capacity for the call, or its chain is too deep. Nothing happened.
+    /// The mailbox has no capacity for the call, or its chain of reentrant calls is too deep.
+    /// Nothing happened.
     #[error(transparent)]
     Refused(#[from] TurnRefusal),
     /// The call waited for its turn until its deadline. Nothing happened. The text is either empty,
@@ -68,7 +69,8 @@ pub enum Error {
     /// The reminder or timer that requested the turn no longer exists. Nothing happened.
     #[error("the reminder or timer no longer exists")]
     Unwanted,
-    /// The call comes from the ingress, and its method is not open. Nothing reached the app.
+    /// The call comes from the ingress, and its method is not open to external clients. Nothing
+    /// reached the app.
     #[error(transparent)]
     Callback(CallbackRefusal),
     /// All topics together have used their share of a disk; the field names the refused one.

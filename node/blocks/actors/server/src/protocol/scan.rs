@@ -190,8 +190,10 @@ impl ListedRow for ReminderRow {
                 after: Some(due_cursor(self)),
             };
         }
+
+        let (actor, name, _) = self;
         RowList::Reminders {
-            after: Some((self.0.clone(), self.1.clone())),
+            after: Some((actor.clone(), name.clone())),
         }
     }
 

@@ -1,4 +1,5 @@
-//! Interprets a failed attempt: whether it may be retried, and what a later error can promise.
+//! Interprets a failed attempt of the router: whether it may be retried, and what a later error can
+//! promise.
 
 use callboard_actors_core::router::RouteFailure;
 use callboard_app::{CallbackRefusal, Error as AppError};
@@ -47,7 +48,8 @@ pub(super) fn classify_failure(error: &OwnerError, request: &ActorRequest) -> Ro
 /// Adjusts the error of a write of which an earlier attempt got no response. That attempt may have
 /// taken effect, even if the next owner refuses the write. Only the log's own response is certain.
 pub(super) fn after_lost_response(error: OwnerError) -> OwnerError {
-    // A restore refuses a write before the log looks for its first response.
+    // During a restore, the log refuses a write before it checks whether it is a repetition. So
+    // that refusal says nothing about the first attempt.
     let is_restoring = matches!(
         error,
         OwnerError::Rejected(callboard_machine::partition::CommandRejection::Restoring)
@@ -58,8 +60,8 @@ pub(super) fn after_lost_response(error: OwnerError) -> OwnerError {
     OwnerError::Unknown(format!("the first attempt got no answer; the last one: {error}").into())
 }
 
-/// Adjusts the error of a call that has run again after a cut. Most errors promise that the call
-/// had no effect, but the first turn may have had one.
+/// Adjusts the error of a call that has run again after a planned change cut its first turn off.
+/// Most errors promise that the call had no effect, but the first turn may have had one.
 pub(super) fn after_cut(error: OwnerError) -> OwnerError {
     if matches!(
         error,

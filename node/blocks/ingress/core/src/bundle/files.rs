@@ -1,4 +1,5 @@
-//! The files of a bundle: `apiproxy/...` or `sharedflowbundle/...`, from a zip.
+//! Packs and unpacks the zip of a bundle, which defines an Apigee proxy (`apiproxy/...`) or shared
+//! flow (`sharedflowbundle/...`). A zip is untrusted input, so its size and paths are checked.
 
 use std::collections::BTreeMap;
 use std::io::{Cursor, Read, Write};
@@ -137,7 +138,7 @@ impl BundleFiles {
             {
                 return Err(BundleError::Path(path.to_owned()));
             }
-            // macOS adds a file with the attributes of each file.
+            // Skip the extra files in which macOS stores the attributes of each file.
             if path.starts_with("__MACOSX/")
                 || path
                     .rsplit('/')
@@ -152,9 +153,10 @@ impl BundleFiles {
             // bundle.
             let found = kinds.into_iter().find_map(|kind| {
                 let top = format!("{}/", kind.directory());
-                let relative_path = path
-                    .strip_prefix(&top)
-                    .or_else(|| path.split_once('/')?.1.strip_prefix(&top));
+                let relative_path = path.strip_prefix(&top).or_else(|| {
+                    let (_outer_directory, rest) = path.split_once('/')?;
+                    rest.strip_prefix(&top)
+                });
                 Some((kind, relative_path?.to_owned()))
             });
             let Some((kind, relative_path)) = found else {

@@ -1,4 +1,5 @@
-//! Moves misplaced elements to their place, with a warning, if they can mean only one thing.
+//! Moves misplaced XML elements of an Apigee bundle to their place, with a warning, if they can
+//! mean only one thing. Otherwise their steps would not run.
 //!
 //! A move never replaces an element that has content, never guesses an order or a direction, and
 //! never gives a step a condition. So the proxy loses no check. `unread` reports what stays
@@ -62,7 +63,8 @@ fn correct_case(element: &mut XmlElement, problems: &mut ProblemList) {
         .iter_mut()
         .filter(|child| first_step(child).is_some())
     {
-        // Only the first matching flow or fault rule runs, so a further one could hide another.
+        // Only the first matching flow or fault rule runs. Their names are not corrected, because
+        // one that suddenly counts could hide another.
         let is_safe_to_correct = |name: &&str| LISTS.iter().all(|(_, item)| item != name);
         if let Some(name) = schema
             .canonical_name(&child.name)

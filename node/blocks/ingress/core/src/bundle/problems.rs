@@ -1,5 +1,5 @@
-//! The problems of a bundle. The compiler collects all of them, so that the user gets them
-//! together.
+//! The errors and warnings in an Apigee bundle. The compiler collects all of them, so that the user
+//! gets them together.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ const MAX_PROBLEMS: usize = 200;
 pub struct BundleProblem {
     /// The path in the bundle.
     pub file: String,
-    /// The vendor's name of the error, such as `URLMissing`.
+    /// Apigee's name of the error, such as `URLMissing`.
     pub code: Option<&'static str>,
     /// What is wrong, for the author of the bundle.
     pub message: String,
@@ -55,7 +55,7 @@ impl ProblemList {
         self.add_error(None, message.into());
     }
 
-    /// Adds an error with the vendor's error code.
+    /// Adds an error with Apigee's error code.
     pub(crate) fn error_with_code(&mut self, code: &'static str, message: impl Into<String>) {
         self.add_error(Some(code), message.into());
     }

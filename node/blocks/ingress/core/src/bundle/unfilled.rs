@@ -1,5 +1,5 @@
-//! Finds template placeholders that a build has not filled in. Such a bundle would deploy without
-//! its checks.
+//! Finds template placeholders in an Apigee bundle that its build tool has not filled in. A
+//! placeholder may stand for steps or rules, so such a bundle would deploy without its checks.
 
 use std::sync::LazyLock;
 
@@ -8,14 +8,14 @@ use regex::Regex;
 use super::problems::ProblemList;
 use super::xml::XmlElement;
 
-/// Matches `#name#`, `@name@`, `{{ name }}` or `${NAME}`. In `${name}`, a flow variable may follow
-/// a dollar sign.
+/// Matches `#name#`, `@name@`, `{{ name }}` or `${NAME}`. A lower-case `${name}` does not match,
+/// because it may be a dollar sign followed by a flow variable.
 static PLACEHOLDER: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"(?-u)# ?[\w.-]+ ?#|@[\w.-]+@|\{\{ *[\w.-]+ *\}\}|\$\{[A-Z][A-Z0-9_]*\}")
         .expect("a constant pattern")
 });
 /// The minimum number of letters and digits in a word. A text with fewer is a typo, such as a
-/// second `>`. But `%s`, `$1` and `{0}` are not.
+/// second `>`. But `%s`, `$1` and `{0}` are placeholders, not typos.
 const MIN_WORD_CHARS: usize = 3;
 /// The elements of policies that check or remove nothing if they have a text in place of their
 /// children.
@@ -29,7 +29,8 @@ pub(super) fn check_text(element: &XmlElement, problems: &mut ProblemList) {
     let text = element.trimmed_text();
     let placeholder = match &**name {
         "BasePath" | "URL" | "Path" => PLACEHOLDER.find(text),
-        // A condition may compare with any text in quotes.
+        // A condition may compare with any text in quotes, so only the parts outside of quotes are
+        // searched.
         "Condition" => text
             .split('"')
             .step_by(2)
@@ -54,8 +55,8 @@ pub(super) fn check_container(element: &XmlElement, problems: &mut ProblemList) 
         .filter(|letter| letter.is_alphanumeric())
         .count()
         >= MIN_WORD_CHARS;
-    // Real bundles have comments of other languages, and stray words in connections. Neither stands
-    // for a step.
+    // Real bundles have comments in the syntax of other languages, and stray words in connections.
+    // Neither stands for a step.
     let is_comment = ["# ", "## ", "//", "/*"]
         .iter()
         .any(|mark| text.starts_with(mark));

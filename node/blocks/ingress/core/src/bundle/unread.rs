@@ -1,4 +1,5 @@
-//! Finds the parts of a document that the compiler does not read, or cannot understand.
+//! Finds the parts of an XML file in an Apigee bundle that the compiler does not read, or cannot
+//! understand.
 //!
 //! Real bundles have many elements without a meaning, so such an element is only a warning. It is
 //! an error if the proxy would check less without it: it has a step, it may be a condition, or it
@@ -40,12 +41,15 @@ impl ChildSchema {
     /// its children.
     pub fn for_element(element: &XmlElement) -> Option<Self> {
         const STEPS: &str = "Step Policy";
+        const OPEN: bool = false;
+        const CLOSED: bool = true;
+
         let (once, many, is_closed) = match &*element.name {
             "ProxyEndpoint" => (
                 "PreFlow Flows PostFlow PostClientFlow FaultRules DefaultFaultRule \
                  HTTPProxyConnection",
                 "RouteRule",
-                false,
+                OPEN,
             ),
             // In a route, it is only the name of a target.
             "TargetEndpoint" if element.children.is_empty() => return None,
@@ -53,18 +57,18 @@ impl ChildSchema {
                 "PreFlow Flows PostFlow FaultRules DefaultFaultRule HTTPTargetConnection \
                  LocalTargetConnection",
                 "",
-                false,
+                OPEN,
             ),
-            "PreFlow" | "PostFlow" => ("Request Response", "", false),
-            "PostClientFlow" if element.child("Response").is_some() => ("Response", "", false),
-            "PostClientFlow" => ("", STEPS, false),
-            "Flows" => ("", "Flow", false),
-            "FaultRules" => ("", "FaultRule", false),
-            "Flow" => ("Condition Request Response", "", true),
-            "Request" | "Response" | "SharedFlow" => ("", STEPS, true),
-            "FaultRule" | "DefaultFaultRule" => ("Condition AlwaysEnforce", STEPS, true),
-            "Step" | "Policy" => ("Name Condition", "", true),
-            "Condition" => ("", "", true),
+            "PreFlow" | "PostFlow" => ("Request Response", "", OPEN),
+            "PostClientFlow" if element.child("Response").is_some() => ("Response", "", OPEN),
+            "PostClientFlow" => ("", STEPS, OPEN),
+            "Flows" => ("", "Flow", OPEN),
+            "FaultRules" => ("", "FaultRule", OPEN),
+            "Flow" => ("Condition Request Response", "", CLOSED),
+            "Request" | "Response" | "SharedFlow" => ("", STEPS, CLOSED),
+            "FaultRule" | "DefaultFaultRule" => ("Condition AlwaysEnforce", STEPS, CLOSED),
+            "Step" | "Policy" => ("Name Condition", "", CLOSED),
+            "Condition" => ("", "", CLOSED),
             "RouteRule"
                 if element.child("URL").is_some()
                     && element.child_text("TargetEndpoint").is_none() =>
@@ -73,21 +77,21 @@ impl ChildSchema {
                     "Condition URL LoadBalancer Path SSLInfo Properties HealthMonitor \
                      Authentication",
                     "",
-                    true,
+                    CLOSED,
                 )
             }
-            "RouteRule" => ("Condition TargetEndpoint IntegrationEndpoint", "", true),
-            "HTTPProxyConnection" => ("BasePath Properties", "VirtualHost VirtualHosts", false),
+            "RouteRule" => ("Condition TargetEndpoint IntegrationEndpoint", "", CLOSED),
+            "HTTPProxyConnection" => ("BasePath Properties", "VirtualHost VirtualHosts", OPEN),
             "HTTPTargetConnection" => (
                 "URL LoadBalancer Path SSLInfo Properties HealthMonitor Authentication",
                 "",
-                false,
+                OPEN,
             ),
             "SSLInfo" => (
                 "Enabled Enforce ClientAuthEnabled KeyStore KeyAlias TrustStore CommonName \
                  IgnoreValidationErrors Ciphers Protocols CRLStore",
                 "",
-                true,
+                CLOSED,
             ),
             _ => return None,
         };
@@ -161,7 +165,7 @@ pub(crate) fn check_elements(element: &XmlElement, problems: &mut ProblemList) {
             )),
             None if list_contains(EDITOR_BOILERPLATE, name) && !child.has_text() => {}
             None if name == "Description" || name == "DisplayName" => {}
-            // Real bundles have a second `Properties`.
+            // Real bundles have a second `Properties`, so that is only a warning.
             None if may_matter && name != "Properties" && child.has_text() => problems.error(text),
             None => problems.warn(text),
         }

@@ -1,4 +1,4 @@
-//! XML documents of bundles, as small trees.
+//! Parses XML into a simple owned tree: the files of Apigee bundles, and the bodies of messages.
 //!
 //! Documents with a DTD are refused, since a DTD can define entities that grow without limit or
 //! read other files.
@@ -9,7 +9,7 @@ use uppsala::{Document, NodeId, NodeKind, Parser};
 use crate::extract::DocumentError;
 use crate::xml_shape::{MAX_DEPTH, XmlShape};
 
-/// The bytes of an element in this tree, and in a JSON tree that is made from it.
+/// The estimated memory for one element, in this tree and in a JSON tree that is made from it.
 const ELEMENT_BYTES: u64 = 512;
 /// The element whose content is kept as text even if it is XML.
 const LITERAL_ELEMENT: &str = "Payload";
@@ -36,12 +36,15 @@ impl XmlElement {
     ///
     /// The text is not an XML document, or has a DTD.
     pub fn parse_bundle_file(text: &str) -> Result<Self, DocumentError> {
-        Ok(Self::parse_with(text, Some(LITERAL_ELEMENT), &WorkBudget::default())?.0)
+        let (root, _memory) =
+            Self::parse_with(text, Some(LITERAL_ELEMENT), &WorkBudget::default())?;
+        Ok(root)
     }
 
     /// Parses a document that is not part of a bundle.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        Ok(Self::parse_with_budget(text, &WorkBudget::default())?.0)
+        let (root, _memory) = Self::parse_with_budget(text, &WorkBudget::default())?;
+        Ok(root)
     }
 
     /// Parses a message body within a budget. Hold the returned memory reservations as long as the
@@ -60,10 +63,9 @@ impl XmlElement {
     ) -> Result<(Self, [WorkMemory; 2]), DocumentError> {
         let text = without_late_prolog(text);
         let (shape, parser_memory) = XmlShape::measure_and_charge(&text, budget)?;
-        let charged = budget.spend(4 * NODE_STEPS * shape.nodes);
-        let tree_memory =
-            charged.and_then(|()| budget.hold(2 * text.len() as u64 + ELEMENT_BYTES * shape.nodes));
-        let memory = [parser_memory, tree_memory?];
+        budget.spend(4 * NODE_STEPS * shape.nodes)?;
+        let tree_memory = budget.hold(2 * text.len() as u64 + ELEMENT_BYTES * shape.nodes)?;
+        let memory = [parser_memory, tree_memory];
 
         let parser = Parser::with_namespace_aware(false)
             .with_max_depth(MAX_DEPTH)
@@ -164,7 +166,7 @@ fn without_late_prolog(text: &str) -> String {
 }
 
 /// Finds the lines of elements in the order of the document. The library would count from the start
-/// for each one.
+/// for each one, which takes quadratic time.
 #[derive(Default)]
 struct LineCounter {
     position: usize,

@@ -1,4 +1,5 @@
-//! The value of an entry as JSON. It is part of the disk format.
+//! Encodes the value of an entry in the proxies' shared cache as JSON. This is part of the disk
+//! format, so its names must not change.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -64,10 +65,10 @@ impl EncodedCacheValue {
             }
         };
 
-        let encoded = to_raw_value(&record).ok().map(Self);
-        encoded
-            .filter(|encoded| encoded.size() <= MAX_VALUE_BYTES)
-            .ok_or(CacheError::TooLarge)
+        match to_raw_value(&record).map(Self) {
+            Ok(encoded) if encoded.size() <= MAX_VALUE_BYTES => Ok(encoded),
+            Ok(_) | Err(_) => Err(CacheError::TooLarge),
+        }
     }
 
     /// Decodes the value. Returns `None` if it was not produced by [`encode`](Self::encode).

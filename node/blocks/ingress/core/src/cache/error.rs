@@ -1,4 +1,4 @@
-//! The failures of the cache.
+//! The failures of the cache that API proxies share across all nodes.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,7 @@
-//! The names under which entries are stored.
+//! The ids under which the entries of the proxies' shared cache are stored.
+//!
+//! As in Apigee, a key consists of *fragments* joined by `__`, and the *children* of an entry are
+//! those whose keys have further fragments.
 //!
 //! A key is often a secret, such as the id of a session, and may have any length. So an id consists
 //! of hashes: one for the scope, and one for each fragment. The id of a child begins with that of
@@ -41,8 +44,9 @@ impl CacheEntryId {
         };
         append(format!("{store}\0{scope}\0").as_bytes());
 
-        // Two underscores follow a fragment. If it ends with a third one, its key must split as
-        // those of its children do.
+        // The key is split before each `__`, and before a final `_`. In the key of a child, that
+        // `_` is followed by `__` and so begins a separator. The parent must split there too, or
+        // its id would not be a prefix.
         let key = key.as_bytes();
         let separators =
             (0..key.len()).filter(|index| matches!(key[*index..], [b'_', b'_', ..] | [b'_']));

@@ -1,4 +1,5 @@
-//! Accounts for the cache usage of each proxy. An entry is charged to the proxy that wrote it last.
+//! Accounts for the cache usage of each API proxy, so that one cannot fill the shared cache, which
+//! never evicts. An entry is charged to the proxy that wrote it last.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,12 +42,10 @@ impl CacheLedger {
         budget: u64,
         now: i64,
     ) -> Result<(), CacheError> {
-        while let Some((_, expired)) = self
-            .by_expiry
-            .first()
-            .filter(|(expires_at, _)| *expires_at <= now)
-            .cloned()
+        while let Some((expires_at, expired)) = self.by_expiry.first()
+            && *expires_at <= now
         {
+            let expired = expired.clone();
             self.release(&expired);
         }
 
@@ -56,6 +55,7 @@ impl CacheLedger {
             .get(&id)
             .filter(|old| old.proxy == charge.proxy)
             .map_or(0, |old| old.cost(&id));
+        // A proxy that is already over its budget may still write, as long as it does not grow.
         if used - replaced + charge.cost(&id) > budget.max(used) {
             return Err(CacheError::Full);
         }

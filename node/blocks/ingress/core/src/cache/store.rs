@@ -1,4 +1,5 @@
-//! The interface through which flows access the shared cache.
+//! The interface through which the flows of API proxies access the cache that all nodes share. The
+//! node implements it, since this crate does no I/O.
 
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ pub trait CacheStore: Send + Sync {
     /// The proxy has used its budget, or the cluster does not respond.
     fn populate(&self, write: CacheWrite) -> impl Future<Output = Result<(), CacheError>> + Send;
 
-    /// Removes entries, and the responses that nodes keep under the same keys.
+    /// Removes entries, and the responses that `ResponseCache` keeps on each node under the same
+    /// keys.
     ///
     /// # Errors
     ///

@@ -1,4 +1,8 @@
-//! One comparison of a condition, in all readings of the request.
+//! Evaluates one comparison of a condition, in all readings of the request.
+//!
+//! A *reading* is one way in which a server may interpret the verb, the host or the path, such as
+//! without regard to case (`readings.rs`). The result is the set of readings in which the
+//! comparison holds, so that a client cannot skip a check with a different spelling.
 
 use callboard_policy::path_readings::fold_case;
 use callboard_util::work::{INLINE_BYTES, OverBudget, WorkBudget};
@@ -85,7 +89,8 @@ impl ValueComparison {
             self.operator
         };
 
-        // After a fault or after the response, no step guards a server.
+        // Readings matter only while a step can still keep the request from a server: not after a
+        // fault, and not after the response.
         let guards_server =
             !state.facts.is_error && state.facts.sent_at == 0 && !is_ordering(operator);
         let mut combined = None;
@@ -172,7 +177,8 @@ impl TextRule<'_> {
         state: &FlowState,
     ) -> Result<RequestReadings, UndecidedCondition> {
         let as_sent = self.holds(verb)?;
-        // Steps for the response to GET expect a body. They could put an empty one into a cache.
+        // HEAD counts as GET only in the request flow. Steps for the response to GET expect a body,
+        // and could put the empty one into a cache.
         let is_like_get =
             verb == "HEAD" && state.resolve(VariableId::MESSAGE) == VariableId::REQUEST;
         let as_get = as_sent || (is_like_get && self.holds("GET")?);
@@ -181,9 +187,10 @@ impl TextRule<'_> {
 
         let mut others = state.other_verbs().into_iter();
         for verb_mask in RequestReadings::OTHER_VERBS {
-            let holds = others
-                .next()
-                .map_or(Ok(as_sent), |other| self.holds(&other))?;
+            let holds = match others.next() {
+                Some(other) => self.holds(&other)?,
+                None => as_sent,
+            };
             readings = readings | verb_mask.when(holds);
         }
 
@@ -289,7 +296,8 @@ impl TextRule<'_> {
         };
 
         let folded_text = fold_case(text);
-        // The classes of a regular expression may require capital letters.
+        // The classes of a regular expression may require capital letters, so the text is also
+        // tried as it is.
         let keeps_case = self.operator == CompareOperator::JavaRegex && folded_text != text;
         Ok(
             (keeps_case && self.compare_with(text, other.clone(), matcher)?)
@@ -303,23 +311,13 @@ impl TextRule<'_> {
         other: FlowValue,
         matcher: Option<&ValueMatcher>,
     ) -> Result<bool, OverBudget> {
-        if self.is_left {
-            compare(
-                self.operator,
-                Some(text.into()),
-                Some(other),
-                matcher,
-                self.budget,
-            )
+        let text = FlowValue::from(text);
+        let (left, right) = if self.is_left {
+            (text, other)
         } else {
-            compare(
-                self.operator,
-                Some(other),
-                Some(text.into()),
-                matcher,
-                self.budget,
-            )
-        }
+            (other, text)
+        };
+        compare(self.operator, Some(left), Some(right), matcher, self.budget)
     }
 }
 
@@ -363,7 +361,9 @@ fn folded_pattern(operator: CompareOperator, pattern: &str) -> String {
             }
             ']' if class_depth > 0 => {
                 class_depth -= 1;
-                regex.extend((class_depth == 0).then_some(')'));
+                if class_depth == 0 {
+                    regex.push(')');
+                }
             }
             _ => {}
         }
@@ -384,7 +384,7 @@ fn compare(
     use CompareOperator as Is;
     let (left, right) = match (left, right) {
         (Some(left), Some(right)) => (left, right),
-        // The vendor's published rules for null. By these rules `null > 1` is true.
+        // Apigee's published rules for null. By these rules `null > 1` is true.
         (None, None) => {
             return Ok(matches!(
                 operator,

@@ -21,7 +21,7 @@ pub enum InvalidCondition {
     /// The text ends where a term must begin.
     #[error("it ends too early")]
     UnexpectedEnd,
-    /// Another token stands in place of a closing parenthesis.
+    /// A different token stands in place of a closing parenthesis.
     #[error("a parenthesis does not end")]
     UnclosedParenthesis,
     /// No operator follows an operand and `not`.

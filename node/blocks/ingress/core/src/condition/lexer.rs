@@ -1,4 +1,4 @@
-//! Splits a condition into words, values and operators.
+//! Splits the text of an Apigee `<Condition>` into words, values and operators, for the parser.
 
 use super::CompareOperator;
 use super::error::InvalidCondition;
@@ -89,6 +89,7 @@ pub fn tokenize(text: &str) -> Result<Vec<ConditionToken>, InvalidCondition> {
                 let inner = rest[1..end].to_owned();
                 tokens.push(match first {
                     '"' => ConditionToken::Text(inner),
+                    // Single quotes enclose the name of a variable.
                     _ => ConditionToken::Word(inner),
                 });
                 end + 1
@@ -109,8 +110,9 @@ pub fn tokenize(text: &str) -> Result<Vec<ConditionToken>, InvalidCondition> {
                     .parse()
                     .map_err(|_| InvalidCondition::InvalidNumber(rest[..end].to_owned()))?;
                 tokens.push(ConditionToken::Number(number));
-                // Java's suffixes for number types, as in `5L`.
-                end + usize::from(rest[end..].starts_with(['f', 'F', 'd', 'D', 'l', 'L']))
+                // Skip Java's suffixes for number types, as in `5L`.
+                let has_suffix = rest[end..].starts_with(['f', 'F', 'd', 'D', 'l', 'L']);
+                if has_suffix { end + 1 } else { end }
             }
             _ => {
                 let symbol = SYMBOLS.iter().find(|(symbol, _)| rest.starts_with(symbol));

@@ -1,4 +1,5 @@
-//! Patterns of conditions. A value must match as a whole.
+//! The patterns of the condition operators `Matches`, `JavaRegex` and `MatchesPath`. A value must
+//! match as a whole.
 
 use callboard_util::wildcard::matches_parts;
 use callboard_util::work::{OverBudget, WorkBudget};
@@ -31,9 +32,11 @@ impl ValueMatcher {
                     .map_err(|error| format!("{pattern}: {error}"))
             }
             CompareOperator::MatchesPath => {
-                // A condition does not use the values that braces capture.
                 let pattern = if pattern.is_empty() { "/" } else { pattern };
-                let path = TextPattern::parse(pattern, true, false, |_| VariableId::MESSAGE)?;
+                let (is_path, ignores_case) = (true, false);
+                // A condition does not use the values that braces capture, so any variable will do.
+                let path =
+                    TextPattern::parse(pattern, is_path, ignores_case, |_| VariableId::MESSAGE)?;
                 Ok(Self::Path(path))
             }
             CompareOperator::Matches
@@ -57,9 +60,10 @@ impl ValueMatcher {
         match self {
             Self::Glob(parts) => Ok(matches_parts(parts.iter().map(String::as_str), text)),
             Self::Regex(regex) => regex.is_match(text, budget),
-            Self::Path(path) => budget
-                .spend((path.segment_count() * text.len()) as u64)
-                .map(|()| path.captures(text).is_some()),
+            Self::Path(path) => {
+                budget.spend((path.segment_count() * text.len()) as u64)?;
+                Ok(path.captures(text).is_some())
+            }
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Parses a condition when a proxy is deployed.
+//! Parses an Apigee `<Condition>` into an expression tree. This happens once, when its proxy is
+//! deployed.
 
 use super::error::InvalidCondition;
 use super::lexer::{ConditionToken, tokenize};
@@ -11,7 +12,7 @@ const MAX_DEPTH: usize = 50;
 /// Which operator binds more tightly in a condition with both `and` and `or`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum ConditionPrecedence {
-    /// `a and b or c` is `a and (b or c)`, as the vendor's page about flows says.
+    /// `a and b or c` is `a and (b or c)`, as Apigee's page about flows says.
     #[default]
     OrFirst,
     /// `a and b or c` is `(a and b) or c`, as in Java.
@@ -80,20 +81,17 @@ impl ConditionParser<'_> {
             ConditionPrecedence::OrFirst => (ConditionToken::And, ConditionToken::Or),
             ConditionPrecedence::Java => (ConditionToken::Or, ConditionToken::And),
         };
-        let mut groups = vec![self.joined_by(&inner)?];
-        let mut has_inner = groups[0].1;
+        let (first_group, mut has_inner) = self.joined_by(&inner)?;
+        let mut groups = vec![first_group];
         while self.tokens.next_if_eq(&outer).is_some() {
-            let group = self.joined_by(&inner)?;
-            has_inner |= group.1;
+            let (group, has_several_terms) = self.joined_by(&inner)?;
+            has_inner |= has_several_terms;
             groups.push(group);
         }
 
         self.is_mixed |= has_inner && groups.len() > 1;
         self.depth -= 1;
-        Ok(join(
-            groups.into_iter().map(|(group, _)| group).collect(),
-            &outer,
-        ))
+        Ok(join(groups, &outer))
     }
 
     /// Reads terms that are joined by this word. Also returns whether there are several.
@@ -123,7 +121,7 @@ impl ConditionParser<'_> {
             ConditionToken::Open => {
                 let inner = self.expression()?;
                 match self.tokens.next() {
-                    // The vendor accepts a condition without its last parenthesis.
+                    // Apigee accepts a condition without its last parenthesis.
                     Some(ConditionToken::Close) | None => Ok(inner),
                     Some(_) => Err(InvalidCondition::UnclosedParenthesis),
                 }
@@ -156,7 +154,7 @@ impl ConditionParser<'_> {
                 Some(_) | None => return Ok(FlowCondition::Holds(left)),
             }
         };
-        // `is not null`
+        // `not` may also follow the operator, as in `is not null`.
         while self.tokens.next_if_eq(&ConditionToken::Not).is_some() {
             is_negated = !is_negated;
         }

@@ -31,8 +31,10 @@ impl RequestReadings {
     pub const SENT_VERB: Self = Self(0xffff);
     pub const HEAD_AS_GET: Self = Self(0xffff << 16);
     pub const OTHER_VERBS: [Self; MAX_OTHER_VERBS] = [Self(0xffff << 32), Self(0xffff << 48)];
-    /// The readings of the host without its port. Each of these four choices divides the bits of a
-    /// verb in another way.
+    /// The readings of the host without its port.
+    ///
+    /// This and the next three masks are independent yes/no choices. Each covers a different half
+    /// of a verb's 16 bits, so every combination of them has one bit. Bit 0 has none of them.
     pub const WITHOUT_PORT: Self = Self(0xff00_ff00_ff00_ff00);
     pub const ANY_PORT: Self = Self(0xf0f0_f0f0_f0f0_f0f0);
     pub const ANY_CASE: Self = Self(0xcccc_cccc_cccc_cccc);
@@ -84,10 +86,11 @@ impl Not for RequestReadings {
 pub(crate) enum AmbiguousPart {
     Verb,
     Host,
-    /// A text that equals the host. A client can make its host equal a claim, so no other reading
-    /// of it is standard.
+    /// A variable of a policy whose text equals the host. It may be something else, such as a
+    /// token's claim that the client has copied into its host. So no other reading of it is
+    /// standard.
     HostCopy,
-    /// The path, some of its names, or a text that contains it.
+    /// The path, some of its segments, or a text that contains it.
     Path,
 }
 

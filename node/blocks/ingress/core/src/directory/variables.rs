@@ -6,7 +6,7 @@ use super::{KnownClient, ProductGrant};
 use crate::entity::{DeveloperStatus, EntityAttributes};
 use crate::variable::{FlowState, VariableNames};
 
-/// The variables that identify the client. The vendor keeps them for its statistics, and bundles
+/// The variables that identify the client. Apigee keeps them for its statistics, and bundles
 /// rely on them.
 const IDENTITY: [&str; 5] = [
     "apigee.client_id",
@@ -62,7 +62,7 @@ impl ClientVariables<'_> {
     }
 }
 
-/// Formats a list as the vendor does.
+/// Formats a list as Apigee does.
 fn format_list<'a>(names: impl Iterator<Item = &'a str>) -> String {
     format!("[{}]", names.collect::<Vec<_>>().join(", "))
 }
@@ -71,10 +71,9 @@ impl KnownClient<'_> {
     /// Declares the variables that a step sets when it identifies a client.
     pub(crate) fn declare_variables(step: &str, names: &mut VariableNames) {
         names.sources.write_family(format!("verifyapikey.{step}."));
-        IDENTITY
-            .into_iter()
-            .chain([PRODUCT])
-            .for_each(|name| names.sources.write(name));
+        for name in IDENTITY.into_iter().chain([PRODUCT]) {
+            names.sources.write(name);
+        }
     }
 
     /// Sets `apigee.client_id` and `apigee.developer.*`.
@@ -118,8 +117,8 @@ impl KnownClient<'_> {
         };
         out.set_prefixed("", "DisplayName", step);
 
-        // Developers may choose attributes. So these are written first, and cannot spoof a variable
-        // of the product.
+        // Developers may choose their own attributes. These are written first, so that the built-in
+        // variables overwrite them, and they may not pose as variables of the product.
         for attribute in app
             .attributes
             .0
@@ -238,7 +237,7 @@ fn set_product_variables(grant: &ProductGrant<'_>, app_id: &str, out: &mut Clien
     }
 
     for (name, value) in ["limit", "interval", "timeunit"].into_iter().zip(quota) {
-        // Without a value, a `Quota` uses its own number.
+        // An empty value stays unset, so that a `Quota` policy falls back to its own number.
         if !value.is_empty() {
             out.set("apiproduct.developer.quota.", &[(name, value.as_str())]);
         }

@@ -1,4 +1,5 @@
-//! Runs an [`IsolatedEvaluation`] inside the child process.
+//! Runs an [`IsolatedEvaluation`] inside the child process, which the node can kill if a
+//! stylesheet, a query or a regular expression takes too long.
 
 use callboard_util::work::WorkBudget;
 

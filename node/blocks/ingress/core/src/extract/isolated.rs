@@ -1,7 +1,8 @@
 //! Evaluations that can take very long, and whose libraries can neither count nor interrupt them.
 //!
-//! The node runs them in a child process, which it kills when the budget of the request ends. So
-//! each one is a value that can be sent. Queries whose cost is known in advance do not come here.
+//! The node runs them in a child process, which it kills when the request's work budget is used up.
+//! So each one is described by a value that can be sent to that process. Queries whose cost is
+//! known in advance do not come here.
 
 use callboard_util::work::{OverBudget, WorkBudget};
 use serde::{Deserialize, Serialize};
@@ -63,8 +64,8 @@ pub(crate) enum JsonResult {
 }
 
 impl IsolatedEvaluation {
-    /// Runs the evaluation on `input` in a child process. The flow must have left the workers of
-    /// the node: see `FlowState::checkpoint`.
+    /// Runs the evaluation on `input` in a child process. This blocks, so the flow must have moved
+    /// off the node's async workers: see `FlowState::checkpoint`.
     pub fn run(&self, input: &str, budget: &WorkBudget) -> Result<Vec<String>, DocumentError> {
         let evaluation = serde_json::to_string(self).map_err(DocumentError::invalid)?;
         let mut response = budget.isolate(&[&evaluation, input])?.into_iter();

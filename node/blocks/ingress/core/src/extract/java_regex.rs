@@ -1,8 +1,9 @@
-//! Regular expressions of bundles, which are written for Java.
+//! Regular expressions of Apigee bundles, which are written for Java.
 //!
 //! Most of them run in linear time. Look-around and back-references need backtracking. A client
 //! chooses the text, so the length of the text and the number of steps have limits. Linear time
-//! also grows with the size of the expression, so a long text is searched in a child process.
+//! also grows with the size of the expression, so a long text is searched in a child process, which
+//! the node can kill (`isolated.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,17 +23,17 @@ const MAX_TEXT_BYTES: usize = 4 << 10;
 const MAX_INSTRUCTIONS: usize = 10_000;
 /// The capacity of the cache of expressions that come from requests. Each can hold some MiB.
 const MAX_CACHED: usize = 16;
-/// The steps of a budget for each byte that a search reads.
+/// What a request's work budget is charged for each byte that a search reads, in its unit of steps.
 const BYTE_STEPS: usize = 16;
-/// The longest text that is searched without a child process. A message that stays on a worker is
-/// shorter, also after decoding.
+/// The longest text that is searched without a child process. A message that is processed on an
+/// async worker, which must not wait for that process, is always shorter, even after decoding.
 const MAX_IN_PROCESS_SEARCH: usize = 4 * INLINE_BYTES;
 /// An expression with a higher [`expanded_length`] is costly: a search may try each part of it for
 /// each byte.
 const MAX_CHEAP_EXPRESSION: usize = 128;
 /// The most bytes that a replacement may read and write in the worst case without a child process.
 const MAX_IN_PROCESS_REPLACEMENT: usize = 1 << 20;
-/// The steps of a budget to compile an expression that a request has chosen.
+/// What the work budget is charged to compile an expression that a request has chosen.
 const COMPILE_STEPS: u64 = 1 << 22;
 
 /// A compiled expression.
@@ -198,7 +199,7 @@ fn expanded_length(pattern: &str) -> usize {
     let bounds = pattern
         .split('{')
         .skip(1)
-        .filter_map(|rest| Some(rest.split_once('}')?.0));
+        .filter_map(|rest| rest.split_once('}').map(|(bounds, _)| bounds));
     let counts = bounds.filter_map(|bounds| {
         bounds
             .split(',')

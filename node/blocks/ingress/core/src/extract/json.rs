@@ -1,4 +1,8 @@
-//! JSONPath (RFC 9535), also in the spellings that bundles use: `$.a.b`, `$.[0].lat`, `list[*].x`.
+//! Evaluates JSONPath (RFC 9535) on message bodies, also in the spellings that Apigee bundles use:
+//! `$.a.b`, `$.[0].lat`, `list[*].x`.
+//!
+//! A client chooses the body, so the work is charged to its request's budget. A path whose cost is
+//! not known in advance runs in a child process, which the node can kill (`isolated.rs`).
 
 use callboard_util::work::{OverBudget, WorkBudget, WorkMemory};
 use serde_json::Value;
@@ -13,7 +17,7 @@ const MAX_PATH_BYTES: usize = 4 << 10;
 /// The maximum nesting of brackets and parentheses. The time to parse a path is exponential in it.
 const MAX_NESTING: usize = 7;
 
-/// A parsed message. Its tree counts as body memory.
+/// A parsed message. Its tree counts against the node's memory limit for bodies.
 pub struct JsonDocument<'a> {
     pub root: Value,
     text: &'a str,
@@ -56,7 +60,7 @@ pub struct JsonQuery {
 
 /// A filter that is applied to an object.
 ///
-/// The vendor's filter tests an object itself, where that of the standard tests its members. So the
+/// Apigee's filter tests an object itself, where that of the standard tests its members. So the
 /// object is put into a list.
 #[derive(Debug, Clone)]
 struct ObjectFilter {
@@ -73,7 +77,8 @@ impl ObjectFilter {
     /// a single value.
     fn from_path(path: &str) -> Option<Self> {
         let (before, rest) = path.split_at(path.find("[?")?);
-        // In the list, `$` would mean something else.
+        // A filter that refers to the root cannot be split off, because `$` would then mean the
+        // list.
         if !is_single(before) || rest.contains("$.") || rest.contains("$[") {
             return None;
         }
@@ -164,11 +169,13 @@ impl JsonQuery {
             .run(text, budget);
         }
 
-        budget.spend(if self.is_definite {
+        // A path that can find several values may visit the whole document.
+        let steps = if self.is_definite {
             0
         } else {
             4 * text.len() as u64
-        })?;
+        };
+        budget.spend(steps)?;
         Ok(self.find_in_process(root, form, budget)?)
     }
 
@@ -249,7 +256,8 @@ fn unquoted(path: &str) -> impl Iterator<Item = (usize, char)> {
         match (quote, *letter) {
             (Some(_), _) if is_escaped => is_escaped = false,
             (Some(_), '\\') => is_escaped = true,
-            (Some(open), letter) => quote = quote.filter(|_| letter != open),
+            (Some(open), letter) if letter == open => quote = None,
+            (Some(_), _) => {}
             (None, '\'' | '"') => quote = Some(*letter),
             (None, _) => return true,
         }
@@ -259,15 +267,17 @@ fn unquoted(path: &str) -> impl Iterator<Item = (usize, char)> {
 
 /// The deepest nesting of brackets and parentheses.
 fn nesting(path: &str) -> usize {
-    let depths = unquoted(path).scan(0_usize, |depth, (_, letter)| {
+    let mut depth = 0_usize;
+    let mut deepest = 0_usize;
+    for (_, letter) in unquoted(path) {
         match letter {
-            '[' | '(' => *depth += 1,
-            ']' | ')' => *depth = depth.saturating_sub(1),
+            '[' | '(' => depth += 1,
+            ']' | ')' => depth = depth.saturating_sub(1),
             _ => {}
         }
-        Some(*depth)
-    });
-    depths.max().unwrap_or(0)
+        deepest = deepest.max(depth);
+    }
+    deepest
 }
 
 /// Rewrites a path in the syntax of RFC 9535.

@@ -1,5 +1,6 @@
-//! Texts that are made from the body of a message. Without a limit, they could be many times larger
-//! than the body.
+//! Limits the size of texts that queries and conversions make from the body of a message, and
+//! charges them to the request's work budget. Without a limit, they could be many times larger than
+//! the body.
 
 use std::io;
 
@@ -79,7 +80,7 @@ impl<'a> LimitedText<'a> {
         budget: &'a WorkBudget,
     ) -> Result<String, OverBudget> {
         let mut text = Self::new(budget);
-        // Only the budget can refuse a JSON value, and it keeps its error.
+        // The write can fail only at the budget, which remembers its error for the check below.
         let _ = serde_json::to_writer(&mut text, value);
         budget.check().map(|()| text.into_text())
     }

@@ -1,4 +1,5 @@
-//! Patterns that take variables out of a text: `/pets/{id}`, `Bearer {token}`.
+//! Patterns that take variables out of a text: `/pets/{id}`, `Bearer {token}`. Apigee uses them in
+//! `ExtractVariables`, in `MatchesPath` conditions and in the resources of API products.
 
 use crate::variable::VariableId;
 
@@ -24,7 +25,7 @@ enum PatternShape {
     Path(Vec<PathSegment>),
 }
 
-/// A pattern for a path, which is compared segment by segment, or for a different text.
+/// A pattern for a path, which is compared segment by segment, or for any other text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TextPattern {
     shape: PatternShape,
@@ -139,7 +140,8 @@ impl TextPattern {
                 }
                 Some(PathSegment::One(parts)) if path_index < path_segments.len() => {
                     // A segment that is only `*` may be empty.
-                    let min_len = usize::from(!matches!(parts[..], [] | [PatternPart::Any]));
+                    let may_be_empty = matches!(parts[..], [] | [PatternPart::Any]);
+                    let min_len = if may_be_empty { 0 } else { 1 };
                     self.match_parts(parts, path_segments[path_index], min_len)
                 }
                 Some(PathSegment::Many | PathSegment::One(_)) | None => None,
@@ -176,7 +178,9 @@ impl TextPattern {
                 PatternPart::Any => (min_len, None),
             };
             let end = self.wildcard_end(&parts[index + 1..], remaining, min_len)?;
-            found.extend(variable.map(|variable| (variable, remaining[..end].to_owned())));
+            if let Some(variable) = variable {
+                found.push((variable, remaining[..end].to_owned()));
+            }
             remaining = &remaining[end..];
         }
 
@@ -188,11 +192,9 @@ impl TextPattern {
         let end = match rest {
             // The last plain text must be at the end.
             [PatternPart::Text(literal)] => text.len().checked_sub(literal.len())?,
-            [PatternPart::Text(literal), ..] => {
-                let ends = (min_len..=text.len()).filter(|end| text.is_char_boundary(*end));
-                ends.into_iter()
-                    .find(|end| self.strip_literal(&text[*end..], literal).is_some())?
-            }
+            [PatternPart::Text(literal), ..] => (min_len..=text.len())
+                .filter(|end| text.is_char_boundary(*end))
+                .find(|end| self.strip_literal(&text[*end..], literal).is_some())?,
             [PatternPart::Capture(_) | PatternPart::Any, ..] | [] => text.len(),
         };
         (end >= min_len && text.is_char_boundary(end)).then_some(end)

@@ -1,4 +1,7 @@
-//! XPath 1.0 (W3C, 1999) in XML documents. Documents with a DTD are refused.
+//! Evaluates XPath 1.0 (W3C, 1999) on message bodies. Documents with a DTD are refused.
+//!
+//! A client chooses the body, so the work is charged to its request's budget. An expression whose
+//! cost is not known in advance runs in a child process, which the node can kill (`isolated.rs`).
 
 use std::sync::{Arc, LazyLock};
 
@@ -16,14 +19,14 @@ use crate::xml_shape::{MAX_DEPTH, XmlShape};
 const MAX_EXPRESSION: usize = 4 << 10;
 
 /// Matches a path that only descends. Its predicates are positions, or compare a child or a name
-/// with a literal.
+/// with a literal. The cost of such a path is known in advance.
 static PLAIN_PATH: LazyLock<Regex> = LazyLock::new(|| {
     let name = r"(@?([A-Za-z_][\w.-]*:)?([A-Za-z_][\w.-]*|\*)|(text|name|local-name|last)\(\)|\.)";
     let step = format!(r#"{name}(\[(\d+|{name}( *= *((?u:'[^']*'|"[^"]*")|\d+))?)\])*"#);
     Regex::new(&format!("(?-u)^/?/?{step}(//?{step})*$")).expect("a constant pattern")
 });
 
-/// A parsed message. Its tree counts as body memory.
+/// A parsed message. Its tree counts against the node's memory limit for bodies.
 pub struct XmlDocument<'a> {
     pub(super) tree: Document<'a>,
     shape: XmlShape<'a>,
@@ -68,7 +71,8 @@ impl XmlQuery {
             evaluator.add_namespace(prefix, uri);
         }
 
-        // The library checks an expression only when it evaluates it.
+        // The library checks an expression only when it evaluates it, so it is tried on a minimal
+        // document.
         let probe = parse("<a/>", &WorkBudget::default())
             .map_err(|error| error.to_string())?
             .tree;
@@ -111,6 +115,7 @@ impl XmlQuery {
             return evaluation.run(document.shape.text, &document.budget);
         }
 
+        // The path itself, each predicate and each `.` step may read the whole document once.
         let passes =
             1 + self.expression.matches('[').count() + self.expression.matches("/.").count();
         document

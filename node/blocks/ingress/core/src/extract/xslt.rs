@@ -1,4 +1,5 @@
-//! Stylesheets (XSLT 1.0, W3C, 1999). A transformation always runs in a child process.
+//! Checks and runs the stylesheets of bundles (XSLT 1.0, W3C, 1999). A transformation can take any
+//! time, so it always runs in a child process, which the node can kill (`isolated.rs`).
 
 use std::sync::Arc;
 
@@ -50,10 +51,8 @@ impl XsltSheet {
         budget: &WorkBudget,
     ) -> Result<String, DocumentError> {
         budget.check_limit(input.len() as u64, MAX_INPUT_BYTES, "bytes for XSL")?;
-        let nodes = XmlShape::measure_and_charge(input.trim_start(), budget)?
-            .0
-            .nodes;
-        budget.check_limit(nodes, MAX_INPUT_NODES, "XML nodes for XSL")?;
+        let (shape, _) = XmlShape::measure_and_charge(input.trim_start(), budget)?;
+        budget.check_limit(shape.nodes, MAX_INPUT_NODES, "XML nodes for XSL")?;
 
         let evaluation = IsolatedEvaluation::Xslt {
             sheet: self.0.to_string(),
@@ -68,7 +67,7 @@ pub(super) fn transform_in_process(
     input: &str,
     parameters: Vec<(String, String)>,
 ) -> Result<String, DocumentError> {
-    // A process mostly gets the same sheet again.
+    // A process mostly gets the same sheet again, so the last one stays compiled.
     static LAST: Mutex<Option<(String, Stylesheet)>> = Mutex::new(None);
     let mut last = LAST.lock();
     let (_, compiled) = match last.take().filter(|(text, _)| text == sheet) {

@@ -1,4 +1,9 @@
-//! Compiles a bundle into a proxy. It continues after a problem, so that it finds all of them.
+//! Compiles an Apigee bundle into a proxy, together with the shared flows that it calls. It
+//! continues after a problem, so that it finds all of them.
+//!
+//! The variable `message` means the request or the response, depending on the flow in which a step
+//! runs. So a policy or shared flow, which is compiled only once, remembers its `MessageUse`, and
+//! that is added again wherever it is used.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -35,8 +40,8 @@ pub struct ProxySource<'a> {
     pub environment_name: &'a str,
 }
 
-/// A proxy that is ready to take requests. They share it, with its load balancers and circuit
-/// breakers.
+/// A proxy that is ready to take requests. All requests share it, with its load balancers and
+/// circuit breakers.
 #[derive(Debug)]
 pub struct CompiledProxy {
     /// The name of the proxy, from [`ProxySource::name`].
@@ -119,8 +124,8 @@ pub fn compile(source: ProxySource<'_>, problems: &mut ProblemList) -> Option<Co
 }
 
 impl FlowCompiler<'_> {
-    /// Parses the documents of a directory that have the expected root element. Other documents are
-    /// reported.
+    /// Parses the documents of a directory that have the expected `root` element, or all if that is
+    /// `None`. Other documents are reported. `prefix` precedes their paths in problems.
     pub fn documents(
         &mut self,
         prefix: &str,
@@ -207,14 +212,17 @@ impl FlowCompiler<'_> {
             };
 
             let has_valid_condition = self.base.problems.errors.len() == errors_before;
-            if let Some(action) = self.compile_action(&name).filter(|_| has_valid_condition) {
+            // The policy is compiled in any case, so that its problems are reported too.
+            if let Some(action) = self.compile_action(&name)
+                && has_valid_condition
+            {
                 steps.push(FlowStep { condition, action });
             }
         }
         steps
     }
 
-    /// Resolves the policy that a step refers to. The vendor's own samples also name policies by
+    /// Resolves the policy that a step refers to. Apigee's own samples also name policies by
     /// their files.
     fn resolve_policy_name(&mut self, reference: &str, line: usize) -> Option<String> {
         if self.policies.contains_key(reference) {
@@ -355,7 +363,8 @@ impl FlowCompiler<'_> {
                 HookPoint::PostTarget | HookPoint::PostProxy => VariableId::RESPONSE,
             });
 
-            // A request that is certain to fail must do so before its target acts.
+            // A hook without its shared flow fails every request. It runs first, so that this
+            // happens before the target acts.
             let point = if call.steps.is_none() {
                 HookPoint::PreProxy
             } else {

@@ -1,4 +1,8 @@
-//! Compiles the endpoints of a bundle.
+//! Compiles the XML of an Apigee bundle's endpoints: proxy endpoints, where requests enter, and
+//! target endpoints, which call a server.
+//!
+//! After each flow, `end_flow` tells the compiler whether the variable `message` meant the request,
+//! the response or the error there. That decides which bodies the node must buffer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -58,7 +62,8 @@ impl FlowCompiler<'_> {
         element: &XmlElement,
         targets: &KnownTargets,
     ) -> Option<ProxyEndpoint> {
-        let flows = self.compile_flows(file, element, true);
+        let is_proxy = true;
+        let flows = self.compile_flows(file, element, is_proxy);
         let post_client_flow = element
             .child("PostClientFlow")
             .map(|flow| flow.child("Response").unwrap_or(flow));
@@ -165,7 +170,8 @@ impl FlowCompiler<'_> {
         name: &str,
         element: &XmlElement,
     ) -> Option<TargetEndpoint> {
-        let flows = self.compile_flows(file, element, false);
+        let is_proxy = false;
+        let flows = self.compile_flows(file, element, is_proxy);
         self.base.problems.enter_file(file);
         format!("TargetEndpoint {name}").clone_into(&mut self.base.policy_name);
         let connection = TargetConnection::parse(element, &mut self.base);
@@ -237,8 +243,8 @@ impl FlowCompiler<'_> {
 
     fn compile_flows(&mut self, file: &str, element: &XmlElement, is_proxy: bool) -> EndpointFlows {
         EndpointFlows {
-            request: self.compile_segment(file, element, ("Request", VariableId::REQUEST)),
-            response: self.compile_segment(file, element, ("Response", VariableId::RESPONSE)),
+            request: self.compile_segment(file, element, "Request", VariableId::REQUEST),
+            response: self.compile_segment(file, element, "Response", VariableId::RESPONSE),
             faults: self.compile_fault_rules(file, element, is_proxy),
         }
     }
@@ -249,7 +255,8 @@ impl FlowCompiler<'_> {
         &mut self,
         file: &str,
         element: &XmlElement,
-        (direction, message): (&str, VariableId),
+        direction: &str,
+        message: VariableId,
     ) -> FlowSegment {
         let mut compile_flow = |name: &str| {
             let steps = element.child(name).and_then(|flow| flow.child(direction));
@@ -351,7 +358,7 @@ fn written_steps(flow: &XmlElement) -> BTreeSet<[String; 3]> {
 /// Whether the virtual hosts of a connection require TLS.
 ///
 /// Apigee's virtual host `default` speaks plain HTTP, and `secure` TLS. Any other one may have been
-/// secure as well.
+/// secure as well, so only `default` allows plain HTTP.
 fn needs_tls(connection: &XmlElement) -> bool {
     let listed = connection
         .children_named("VirtualHosts")

@@ -1,4 +1,8 @@
-//! Proxy endpoints, target endpoints, and the route rules between them.
+//! The compiled endpoints of an Apigee proxy. A request enters at a proxy endpoint, whose route
+//! rules choose the target endpoint that calls a server.
+//!
+//! A *reading* is one way in which a server may interpret a request, and a *standard* reading is
+//! one that all servers share (`condition/readings.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +24,7 @@ use crate::variable::context::ProxyIdentity;
 /// A path whose segments may be `*`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BasePath {
+    /// The segments, with `None` for a `*`.
     segments: Vec<Option<String>>,
 }
 
@@ -174,7 +179,8 @@ impl RouteRule {
     }
 
     /// Whether a request that takes this rule skips no check of the other one. A rule without a
-    /// target keeps requests from all servers, and another proxy may have any check.
+    /// target is the strictest, since it keeps requests from all servers. A target that is another
+    /// proxy may have any check.
     fn covers(&self, other: &Self) -> bool {
         match (&self.target, &other.target) {
             (RouteDestination::None { .. }, _) => true,

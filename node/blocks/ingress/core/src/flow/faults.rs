@@ -1,4 +1,5 @@
-//! Fault rules: they may change the response that the client gets after a fault.
+//! Runs Apigee's fault rules: after a step or the target has failed, they may change the response
+//! that the client gets.
 
 use callboard_util::work::REQUEST_STEPS;
 use http::StatusCode;
@@ -28,7 +29,8 @@ pub struct FaultRules {
     pub default: Option<FaultRule>,
     /// Whether the default rule also runs after another rule.
     pub always_runs_default: bool,
-    /// Whether the rules belong to a route without a bundle, whose errors are plain.
+    /// Whether the rules belong to a route without a bundle, whose errors are plain JSON instead of
+    /// Apigee's format.
     pub is_plain: bool,
 }
 
@@ -51,8 +53,8 @@ impl FaultRules {
     ) -> HttpMessage {
         let fault = budget_fault(state).unwrap_or(fault);
 
-        // Fault rules have their own budget and no time limit, because those of the request may
-        // have ended already.
+        // Fault rules have their own budget and no time limit, because those of the request may be
+        // used up already.
         state.budget = state.budget.renewed(REQUEST_STEPS);
         state.facts.deadline = None;
         if let Some(variable) = state.names().flow.error_state {
@@ -72,7 +74,8 @@ impl FaultRules {
             self.apply(state, outside, trace).await;
         }
 
-        // A rule that was cut short may have been the one that hides the response of the target.
+        // A rule that was cut short may have been the one that hides the response of the target, so
+        // that response must not be sent.
         if let Err(error) = state.budget.check() {
             return FlowFault::from(error).to_response();
         }
@@ -86,8 +89,8 @@ impl FaultRules {
             return;
         };
 
-        // The request has failed already, so a rule that depends on the reading of its path is left
-        // out.
+        // The request has failed already, so a rule that depends on how a server reads its path is
+        // left out.
         let holds = |rule: &&FaultRule, state: &FlowState| {
             applies(rule.condition.as_ref(), state) == Ok(true)
         };
@@ -101,10 +104,9 @@ impl FaultRules {
             return;
         };
         let runs_default = chosen.is_none() || (self.always_runs_default && ended == RuleEnd::Done);
-        if let Some(rule) = self
-            .default
-            .as_ref()
-            .filter(|rule| runs_default && holds(rule, state))
+        if runs_default
+            && let Some(rule) = &self.default
+            && holds(&rule, state)
         {
             rule.run(state, outside, trace).await;
         }
@@ -177,7 +179,7 @@ fn to_plain_fault(fault: FlowFault, state: &FlowState) -> FlowFault {
 
 /// Sets the variables that describe the fault, and the response.
 fn record_fault(mut fault: FlowFault, state: &mut FlowState) {
-    // The client gets this text, which may quote a value.
+    // The client gets this text, which may quote a value, so secrets are masked.
     for secret in &state.names().secrets {
         fault.text = fault.text.replace(secret.as_str(), MASK);
     }

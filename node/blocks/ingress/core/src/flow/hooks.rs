@@ -1,4 +1,5 @@
-//! Runs flow hooks. Each one is compiled into every proxy, as a step that calls its shared flow.
+//! Runs flow hooks, the shared flows that the operator attaches to all proxies. Each one is
+//! compiled into every proxy, as a step that calls its shared flow.
 
 use super::steps::{FlowStep, run_steps};
 use super::trace::FlowTrace;
@@ -21,7 +22,8 @@ impl HookSteps {
         !self.0[point as usize].is_empty()
     }
 
-    /// Whether a cache hit resumes after a step of the last hook.
+    /// Whether a cache hit skips all steps up to one in the `PostProxy` hook, after which the flow
+    /// resumes.
     pub fn ends_shortcut(&self, state: &FlowState) -> bool {
         let Some(FlowShortcut::AfterStep(name)) = &state.facts.shortcut else {
             return false;

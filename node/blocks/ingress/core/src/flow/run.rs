@@ -1,4 +1,8 @@
-//! Runs one request through the flows of a proxy and its target.
+//! Runs one request through the flows of an Apigee proxy and its target.
+//!
+//! A step that already has the response, such as after a cache hit, sets a *shortcut*, which skips
+//! the target and some steps. The *ambient* message is the one to which the variable `message`
+//! refers. A *checkpoint* moves costly work off the node's async workers.
 
 use std::sync::Arc;
 
@@ -113,8 +117,8 @@ pub async fn run(
     if let Some(headers) = state.facts.cors.take() {
         cors::add_headers(*headers, &mut response);
     }
-    // These have no body (RFC 9110, section 6.4.1). With HTTP/2, a client would take one for an
-    // error.
+    // Responses with these statuses have no body (RFC 9110, section 6.4.1). With HTTP/2, a client
+    // would treat one as an error.
     if [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&response.status) {
         response.content = MessageContent::Absent;
     }
@@ -172,7 +176,8 @@ async fn run_endpoint(
     outside: &impl Outside,
     trace: &mut FlowTrace,
 ) -> Result<HttpMessage, FlowFault> {
-    // A condition that compares a missing header with the missing secret would be true.
+    // Without its secret, the proxy must not run: a condition that compares a missing header with
+    // the missing secret would be true.
     if state.names().has_missing_secret {
         let text = "The node lacks a secret that this proxy needs";
         return Err(FlowFault::new(
@@ -222,17 +227,18 @@ async fn run_endpoint(
     }
 
     state.set_current_message(VariableId::RESPONSE);
-    state
-        .facts
-        .shortcut
-        .take_if(|shortcut| *shortcut == FlowShortcut::ToResponse);
-    // If the flow does not have the step at which a shortcut ends, it runs whole: a step may hide a
-    // part of the response.
+    if state.facts.shortcut == Some(FlowShortcut::ToResponse) {
+        state.facts.shortcut = None;
+    }
+
+    // If the flow does not have the step at which a shortcut ends, the first pass skips everything.
+    // The flow then runs again in full, because a step may hide a part of the response.
     loop {
         entry.flows.response.run(state, outside, trace).await?;
-        if hooks.ends_shortcut(state) || state.facts.shortcut.take().is_none() {
+        if hooks.ends_shortcut(state) || state.facts.shortcut.is_none() {
             break;
         }
+        state.facts.shortcut = None;
     }
 
     Ok(state
@@ -243,8 +249,10 @@ async fn run_endpoint(
 /// Builds the response of a route without a target, which may echo the request.
 fn null_route_response(echoes: bool, state: &FlowState) -> HttpMessage {
     let mut response = HttpMessage::response(StatusCode::OK);
-    if let Some(request) = state.message(VariableId::REQUEST).filter(|_| echoes) {
-        if let Some(body) = request.bytes().filter(|_| state.facts.echoes_body) {
+    if echoes && let Some(request) = state.message(VariableId::REQUEST) {
+        if state.facts.echoes_body
+            && let Some(body) = request.bytes()
+        {
             response.set_content(body.clone());
         }
         response.headers = request.headers.clone();
@@ -286,7 +294,7 @@ async fn run_target(
     trace: &mut FlowTrace,
 ) -> Result<(), FlowFault> {
     if let Some(url) = state.names().flow.target_url {
-        // Only the flows of the target may set another URL, so an earlier value is dropped.
+        // Only the flows of the target may set a different URL, so an earlier value is dropped.
         state.unset(url);
     }
     state.facts.target = Some(TargetFacts {
@@ -371,7 +379,7 @@ impl FinishedFlow {
         self.state.set_current_message(ambient);
 
         let mut trace = self.trace;
-        // The trace has the fault.
+        // A fault can no longer reach the client, and is already in the trace.
         let _ = run_steps(&entry.post_client, &mut self.state, outside, &mut trace).await;
         trace.hide_secrets(&self.state);
         trace

@@ -1,4 +1,8 @@
-//! The steps of one direction of an endpoint.
+//! Runs the flows of an endpoint in one direction, request or response: the PreFlow, the
+//! conditional flow that applies, and the PostFlow.
+//!
+//! Which flow applies may depend on the *reading*, the way in which a server interprets the request
+//! (`condition/readings.rs`). A request must not skip a step that one of its readings would run.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +19,9 @@ pub struct ConditionalFlow {
     pub description: String,
     pub condition: Option<FlowCondition>,
     pub steps: Vec<FlowStep>,
-    /// The direction, name and condition of each step, as the bundle has them. It includes the
-    /// response steps, so that a request is refused before it has an effect.
+    /// The direction, name and condition of each step, as the bundle has them, to tell whether one
+    /// flow runs all steps of another. It includes the response steps, so that a request is refused
+    /// before it has an effect.
     pub written_steps: BTreeSet<[String; 3]>,
 }
 
@@ -67,6 +72,7 @@ impl FlowSegment {
         &self,
         state: &mut FlowState,
     ) -> Result<Vec<&ConditionalFlow>, UndecidedCondition> {
+        // The proxy endpoint has slot 0 of `chosen_flows`, and the target has slot 1.
         let slot = usize::from(state.facts.is_at_target);
         if state.resolve(VariableId::MESSAGE) == VariableId::REQUEST {
             let chosen = self.choose(state)?;
@@ -84,7 +90,8 @@ impl FlowSegment {
                 .iter()
                 .filter_map(|index| self.flows.get(*index))
                 .collect();
-            // Otherwise a condition about the response may still apply.
+            // If the request took only a flow without a condition, one with a condition about the
+            // response may still apply.
             if request_flows.iter().any(|flow| flow.condition.is_some()) {
                 return Ok(request_flows);
             }

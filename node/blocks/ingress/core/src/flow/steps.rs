@@ -1,4 +1,8 @@
-//! The steps of a flow.
+//! Runs the steps of a flow. A step runs a policy or a shared flow, if its condition holds.
+//!
+//! A step that already has the response, such as after a cache hit, sets a *shortcut*, which skips
+//! later steps. Consecutive `ServiceCallout` steps of one *group*, which the environment file
+//! assigns, are sent concurrently.
 
 use std::sync::Arc;
 
@@ -46,6 +50,7 @@ pub struct SharedFlowCall {
     pub parameters: Vec<(VariableId, SharedFlowParameter)>,
     /// The steps of the shared flow, or `None` if it is not deployed.
     pub steps: Option<Arc<[FlowStep]>>,
+    /// The variable `flowcallout.<name>.failed`.
     pub failed: VariableId,
 }
 
@@ -76,7 +81,7 @@ impl StepAction {
     /// An error ends the flow even with `continueOnError`: a check that was cut short must not
     /// count as passed.
     fn settle(&self, size_before: usize, state: &mut FlowState) -> Result<(), OverBudget> {
-        // Callouts, scripts and the steps of a shared flow count what they write.
+        // Callouts, scripts and the steps of a shared flow charge for what they write themselves.
         if let Self::Policy(policy) = self
             && !matches!(
                 policy.action,
@@ -101,7 +106,8 @@ impl FlowStep {
         Ok(self.action.is_enabled() && applies(self.condition.as_ref(), state)?)
     }
 
-    /// Whether a shortcut skips this step. A shortcut ends at the step that it names.
+    /// Returns whether a shortcut skips this step, and ends the shortcut at the policy that it
+    /// names. A shared flow that contains this policy is entered, so that the steps after it run.
     fn skip_for_shortcut(&self, state: &mut FlowState) -> bool {
         let is_end = match &state.facts.shortcut {
             None | Some(FlowShortcut::AfterRequestFlow) => return false,
@@ -149,11 +155,7 @@ pub async fn run_steps(
     let mut next = 0;
     while let Some(step) = steps.get(next) {
         next += 1;
-        if state
-            .facts
-            .deadline
-            .is_some_and(|deadline| state.clock.now() >= deadline)
-        {
+        if is_past_deadline(state) {
             return Err(FlowFault::timed_out());
         }
 
@@ -196,10 +198,7 @@ pub async fn run_steps(
 
 /// Replaces the fault of a policy with a timeout if the deadline of the request has passed.
 fn prefer_timeout_fault(result: Result<(), FlowFault>, state: &FlowState) -> Result<(), FlowFault> {
-    let is_over = state
-        .facts
-        .deadline
-        .is_some_and(|deadline| state.clock.now() >= deadline);
+    let is_over = is_past_deadline(state);
     result.map_err(|fault| {
         if is_over {
             FlowFault::timed_out()
@@ -207,6 +206,13 @@ fn prefer_timeout_fault(result: Result<(), FlowFault>, state: &FlowState) -> Res
             fault
         }
     })
+}
+
+fn is_past_deadline(state: &FlowState) -> bool {
+    state
+        .facts
+        .deadline
+        .is_some_and(|deadline| state.clock.now() >= deadline)
 }
 
 /// Sends several callouts concurrently. Their responses are taken in the order of the steps.
@@ -220,13 +226,18 @@ async fn run_group(
     let mut prepared = Vec::new();
     let mut first_fault = None;
     for step in steps {
-        let should_run = step.should_run(state)?;
-        let Some((policy, callout)) = step.grouped_callout(None).filter(|_| should_run) else {
+        if !step.should_run(state)? {
+            continue;
+        }
+        let Some((policy, callout)) = step.grouped_callout(None) else {
             continue;
         };
         match callout.prepare(&policy.name, state) {
             Ok(call) => prepared.push((policy, callout, call)),
-            Err(fault) => first_fault = first_fault.or(policy.end(Err(fault), state).err()),
+            Err(fault) => {
+                let result = policy.end(Err(fault), state);
+                first_fault = first_fault.or(result.err());
+            }
         }
     }
 
@@ -242,7 +253,11 @@ async fn run_group(
         trace.record_end(&policy.name, started_at, result.as_ref().err(), state);
         first_fault = first_fault.or(result.err());
     }
-    first_fault.map_or(Ok(()), Err)
+
+    match first_fault {
+        Some(fault) => Err(fault),
+        None => Ok(()),
+    }
 }
 
 impl SharedFlowCall {
@@ -256,7 +271,10 @@ impl SharedFlowCall {
             let value = match value {
                 SharedFlowParameter::Given(given) => given.read(state),
                 SharedFlowParameter::Template(template) => {
-                    template.render(state, true).unwrap_or_default()
+                    let ignores_unresolved = true;
+                    template
+                        .render(state, ignores_unresolved)
+                        .unwrap_or_default()
                 }
             };
             state.set(*variable, value);

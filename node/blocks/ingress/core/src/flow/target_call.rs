@@ -64,7 +64,9 @@ pub(super) async fn call_target(
     } = outcome;
     record_target_call(state, url.as_ref().or(balanced.as_deref()), now);
     let variables = state.names().flow;
-    if let Some(facts) = state.facts.target.as_mut().filter(|_| variables.has_target) {
+    if variables.has_target
+        && let Some(facts) = &mut state.facts.target
+    {
         facts.request_uri = call.request_uri();
     }
     if balancing.is_some() {
@@ -72,6 +74,7 @@ pub(super) async fn call_target(
     }
 
     let properties = target.connection.properties();
+    // If only fault rules read the response, a successful one streams, and a failure is buffered.
     let reads_failures = state.names().reads_only_failures();
     let response = match response {
         Ok(failure) if reads_failures && !properties.success.contains(failure.status.as_u16()) => {
@@ -123,9 +126,11 @@ fn prepare_target_call<'a>(
     let properties = target.connection.properties();
     let copies_path = properties.copies_path && url_override.is_none();
 
-    let prepared = target
-        .connection
-        .prepare(message, url_override.clone(), false, state);
+    let ignores_unresolved = false;
+    let prepared =
+        target
+            .connection
+            .prepare(message, url_override.clone(), ignores_unresolved, state);
     state.budget.check()?;
     let mut call = prepared.map_err(|error| prepare_error_to_fault(&error))?;
     call.copies = ClientCopies {
@@ -143,7 +148,7 @@ fn prepare_target_call<'a>(
         call.message.headers.remove(ACCEPT_ENCODING);
     }
     if call.message.content == MessageContent::Streamed {
-        // A large body may need long. Its pauses, and the wait for the response after it, have a
+        // A large body may take long. Its pauses, and the wait for the response after it, have a
         // limit of their own.
         call.timeout = UPLOAD_TIMEOUT;
     }

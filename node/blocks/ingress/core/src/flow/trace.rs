@@ -91,21 +91,17 @@ impl FlowTrace {
         }
     }
 
-    /// Hides the secrets in all values. Only the last step may show that a text in the first one is
-    /// a secret.
+    /// Hides the secrets in all values. This runs at the end, because a later step may reveal that
+    /// a text in an earlier one is a secret.
     pub(crate) fn hide_secrets(&mut self, state: &FlowState) {
         let secrets = state.secrets();
-        let hide = |text: &mut String| {
+        for text in self.steps.iter_mut().flat_map(TracedStep::texts) {
             for secret in &secrets {
                 if text.contains(&**secret) {
                     *text = text.replace(&**secret, MASK);
                 }
             }
-        };
-        self.steps
-            .iter_mut()
-            .flat_map(TracedStep::texts)
-            .for_each(hide);
+        }
     }
 
     fn add(

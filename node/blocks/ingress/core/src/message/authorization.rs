@@ -1,7 +1,7 @@
 //! Values of the header `Authorization`.
 
-/// Returns the credentials after a scheme such as `Bearer`. The whole value may be quoted, as the
-/// vendor allows.
+/// Returns the credentials after a scheme such as `Bearer`. The whole value may be quoted, as
+/// Apigee allows.
 pub(crate) fn strip_scheme<'a>(value: &'a str, scheme: &str) -> Option<&'a str> {
     let value = value.trim();
     let value = value

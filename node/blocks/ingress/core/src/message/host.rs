@@ -1,4 +1,5 @@
-//! The host of a client's request. Routes, flows and targets all see it in one normal form.
+//! The host of a client's request. Routes, flows and targets all see it in one normal form, so that
+//! a different spelling cannot bypass a rule.
 //!
 //! Source: RFC 9110, sections 4.2.3 and 7.2.
 
@@ -21,9 +22,10 @@ pub fn normalized_host(host: &[u8]) -> Option<String> {
         let name = name.strip_suffix('.').unwrap_or(name);
         let is_label_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         let is_label = |label: &str| !label.is_empty() && label.bytes().all(is_label_byte);
-        name.split('.')
-            .all(is_label)
-            .then(|| name.to_ascii_lowercase())?
+        if !name.split('.').all(is_label) {
+            return None;
+        }
+        name.to_ascii_lowercase()
     };
 
     match port.trim_start_matches(':') {

@@ -50,13 +50,17 @@ pub(crate) fn add(text: &mut String, name: &str, value: &str) {
 
 /// Removes all values of a name, or only the `nth` one, counted from 1.
 pub(crate) fn remove(text: &mut String, name: &str, nth: Option<usize>) {
-    let mut found = 0;
-    let is_kept = |part: &&str| {
-        let is_named = is_named(part, name);
-        found += usize::from(is_named);
-        !is_named || nth.is_some_and(|nth| nth != found)
-    };
-    let kept: Vec<&str> = parts(text).filter(is_kept).collect();
+    let mut occurrence = 0;
+    let mut kept: Vec<&str> = Vec::new();
+    for part in parts(text) {
+        if is_named(part, name) {
+            occurrence += 1;
+            if nth.is_none_or(|nth| nth == occurrence) {
+                continue;
+            }
+        }
+        kept.push(part);
+    }
     *text = kept.join("&");
 }
 
@@ -66,7 +70,7 @@ pub(crate) fn set(text: &mut String, name: &str, value: &str) {
     add(text, name, value);
 }
 
-/// Replaces one value of a name, from 1, or adds it if there are fewer.
+/// Replaces the `nth` value of a name, counted from 1, or adds it if there are fewer.
 pub(crate) fn set_nth(text: &mut String, name: &str, nth: usize, value: &str) {
     let pair = format!("{}={}", encode(name), encode(value));
     let mut all: Vec<&str> = parts(text).collect();

@@ -1,5 +1,6 @@
-//! A client's path that servers may read in several ways, and the values of variables that come
-//! from it.
+//! Checks rules about a client's path that servers may read in several ways, such as one with
+//! `%2F`. If a rule's result depends on that *reading*, the request is refused, since it could
+//! otherwise slip past a check.
 //!
 //! Policies copy the path and cut it into pieces. So a value counts as a part of the path if its
 //! text shows that, and not by the name of its variable.
@@ -44,7 +45,7 @@ impl UnclearPath {
                 rule(&format!("{before}{reading}{after}"))
             })?;
         } else if self.whole.contains(&lowercase) {
-            // If the value is one name, a server may see several in its place.
+            // If the value is one segment, a server may decode it into several.
             let is_segment = !value.contains('/');
             path_readings::evaluate_unambiguous(value, |reading| {
                 rule(reading) || (is_segment && reading.split('/').any(&rule))

@@ -1,4 +1,5 @@
-//! The API below `developers` and `apps`: developers, their apps, and the keys of these.
+//! Apigee's management API below `developers` and `apps`: developers, their apps, and the API keys
+//! of those apps.
 
 use serde_json::{Value, json};
 
@@ -244,6 +245,7 @@ fn update_app(
         call.clock.now(),
     );
     update_key(&mut key, &body, directory)?;
+    // The attributes in the body are those of the app, not of its key.
     key.attributes.0.clear();
 
     if call.verb == "PUT" {

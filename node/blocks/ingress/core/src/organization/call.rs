@@ -1,4 +1,4 @@
-//! A request of the management API and its response, as all parts of the API use them.
+//! A request of Apigee's management API and its response, as all parts of the API use them.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::entity::{EntityAttribute, EntityAttributes};
 use crate::environment::IngressEnvironment;
 use crate::variable::context::FlowClock;
 
-/// What flows have written into a map, by key. `None`: a flow has deleted the value.
+/// What flows have written into a key value map, by key. `None`: a flow has deleted the value.
 pub type WrittenEntries = BTreeMap<String, Option<String>>;
 
 /// A request of the management API.
@@ -38,7 +38,7 @@ pub struct OrganizationCall<'a> {
 pub struct OrganizationResponse {
     /// The status: 200, or 201 if an entity was created.
     pub status: StatusCode,
-    /// The body, in the shape of the vendor's API.
+    /// The body, in the shape of Apigee's API.
     pub body: Value,
     /// Keys of [`OrganizationCall::written`] that the node must remove. Otherwise they would hide
     /// the change.
@@ -83,8 +83,8 @@ impl OrganizationCall<'_> {
         )
     }
 
-    /// Responds with the names of entities, or with `expand=true` the entities themselves in the
-    /// field `title`.
+    /// Responds with the `name_key` of each entity, or with `expand=true` the entities themselves
+    /// in the field `title`.
     pub(super) fn list_response(
         &self,
         title: &str,

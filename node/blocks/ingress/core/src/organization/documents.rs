@@ -1,5 +1,6 @@
-//! Converts entities to and from the vendor's formats. Its XML has the fields of its JSON with a
-//! capital first letter, and each list is an element around its items.
+//! Converts products, developers and apps to and from the formats of Apigee's management API. Its
+//! XML has the fields of its JSON with a capital first letter, and each list is an element around
+//! its items.
 
 use callboard_util::work::parse_json;
 use serde_json::{Map, Value, json};
@@ -50,11 +51,12 @@ pub(super) fn parse_fields(body: &[u8]) -> Result<Value, String> {
         .map_err(|error| error.to_string())?
         .trim_start_matches('\u{feff}')
         .trim();
-    let value = match text.starts_with('<') {
-        true => from_xml(&XmlElement::parse(text)?),
-        false => stringify_scalars(
+    let value = if text.starts_with('<') {
+        from_xml(&XmlElement::parse(text)?)
+    } else {
+        stringify_scalars(
             parse_json(text.as_bytes()).map_err(|error| format!("the body is no JSON: {error}"))?,
-        ),
+        )
     };
 
     if value.is_object() {
@@ -83,18 +85,16 @@ fn stringify_scalars(value: Value) -> Value {
 
 fn from_xml(element: &XmlElement) -> Value {
     let mut fields = Map::new();
-    fields.extend(
-        element
-            .attribute("name")
-            .map(|name| ("name".to_owned(), json!(name))),
-    );
+    if let Some(name) = element.attribute("name") {
+        fields.insert("name".to_owned(), json!(name));
+    }
     if element.children.is_empty() {
         if fields.is_empty() {
             return element.trimmed_text().into();
         }
-        fields.extend(
-            (!element.is_blank()).then(|| ("value".to_owned(), json!(element.trimmed_text()))),
-        );
+        if !element.is_blank() {
+            fields.insert("value".to_owned(), json!(element.trimmed_text()));
+        }
     }
 
     for child in &element.children {
@@ -136,7 +136,7 @@ pub(crate) fn to_xml(name: &str, value: &Value) -> XmlElement {
         return element;
     };
 
-    // Below `OperationGroup` the vendor keeps the names of JSON, and repeats an element for each
+    // Below `OperationGroup` Apigee keeps the names of JSON, and repeats an element for each
     // item of a list.
     let keeps_json_names =
         ["OperationGroup", "operationConfigs", "operations", "quota"].contains(&name);
@@ -146,10 +146,11 @@ pub(crate) fn to_xml(name: &str, value: &Value) -> XmlElement {
             _ if keeps_json_names => field.clone(),
             _ => map_first_char(field, char::to_ascii_uppercase),
         };
-        let list = LISTS
-            .iter()
-            .find(|(list, _)| list == field)
-            .filter(|_| !keeps_json_names);
+        let list = if keeps_json_names {
+            None
+        } else {
+            LISTS.iter().find(|(list, _)| list == field)
+        };
         match (value.as_array(), list) {
             (Some(items), Some((_, item))) => {
                 let children = items.iter().map(|entry| to_xml(item, entry)).collect();

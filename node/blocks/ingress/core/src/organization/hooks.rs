@@ -1,4 +1,5 @@
-//! The API below `flowhooks`.
+//! Apigee's management API below `flowhooks`. A flow hook is a shared flow that runs for all
+//! proxies of an environment.
 
 use serde_json::json;
 

@@ -1,8 +1,8 @@
-//! The API below `keyvaluemaps`.
+//! Apigee's management API below `keyvaluemaps`.
 //!
-//! Operators put passwords into maps. So their values are in the organization, which readers cannot
-//! see, and not in the state of the cluster, where flows write. Of these two values of a key, the
-//! later one wins.
+//! Operators put passwords into maps. So their values are kept in the organization, which operators
+//! with read-only access cannot see, and not in the state of the cluster, where flows write. If a
+//! key has a value in both, the later write wins.
 
 use std::collections::BTreeMap;
 
@@ -69,11 +69,12 @@ impl OrganizationCall<'_> {
             Some(name) => (*name).to_owned(),
             None => name_field(&self.parse_body().ok()?, "name").ok()?,
         };
-        let place = Some(self.storage_environment(environment))
-            .filter(|place| !place.is_empty())
-            .unwrap_or(self.file.name.as_str());
+        let environment = match self.storage_environment(environment) {
+            "" => self.file.name.as_str(),
+            environment => environment,
+        };
         Some((
-            place.to_owned(),
+            environment.to_owned(),
             ScopedKey {
                 store,
                 scope: scope_for(proxy),

@@ -1,4 +1,5 @@
-//! The API below `apiproducts`.
+//! Apigee's management API below `apiproducts`. An API product names the proxies and paths that a
+//! key may call.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -11,7 +12,7 @@ use super::call::{
 use crate::entity::ApiProduct;
 
 const KIND: &str = "API product";
-/// Fields of the vendor that have no effect on what a product allows.
+/// Fields of Apigee that have no effect on what a product allows.
 const IGNORED: [&str; 9] = [
     "createdAt",
     "createdBy",
@@ -69,7 +70,8 @@ pub(super) fn handle(
             ok(json!(products[index]))
         }
         ("DELETE", []) => {
-            // Otherwise a later product with this name would be open to the old keys.
+            // A product that keys still have cannot be deleted: a later product with this name
+            // would be open to them.
             let keys = organization.apps.iter().flat_map(|app| &app.credentials);
             if keys
                 .flat_map(|key| &key.api_products)

@@ -1,4 +1,5 @@
-//! The API below `targetservers`.
+//! Apigee's management API below `targetservers`. A target server is a named backend to which the
+//! load balancers of bundles refer.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -31,7 +31,7 @@ pub enum SyslogTransport {
 pub struct SyslogServer {
     /// A name or an address, in lower case.
     pub host: String,
-    /// The port: 514, unless the bundle names another one.
+    /// The port: 514, unless the bundle names a different one.
     pub port: u16,
     /// The transport, from `Protocol` and `SSLInfo`.
     pub transport: SyslogTransport,

@@ -1,5 +1,5 @@
-//! The interfaces through which scripts use the node: a realm, cancellation, and calls that run
-//! concurrently with the script.
+//! The interfaces through which `Javascript` policies use the node: a *realm* (an isolated set of
+//! JavaScript globals to run in), cancellation, and calls that run concurrently with the script.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -31,7 +31,8 @@ pub trait ScriptRunner {
     /// many calls.
     fn begin_call(&self, call: OutboundCall) -> Option<u32>;
 
-    /// Counts what the step has written so far as body memory, until the request ends.
+    /// Counts what the step has written so far against the node's memory limit for bodies, until
+    /// the request ends.
     ///
     /// # Errors
     ///
@@ -45,8 +46,8 @@ pub trait ScriptRunner {
 
 /// Runs the scripts of one request.
 pub trait ScriptOutside {
-    /// Runs a step in a realm that no other request has used. While that realm keeps objects, the
-    /// next steps get it.
+    /// Runs a step in a realm that no other request has used. As long as that realm holds objects
+    /// of the request, its next steps run in it too.
     ///
     /// # Errors
     ///

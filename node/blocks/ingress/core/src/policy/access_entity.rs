@@ -134,6 +134,7 @@ impl AccessEntity {
             return;
         };
 
+        // Keys and secrets must not appear in a trace.
         for key in entity["credentials"]
             .as_array()
             .into_iter()
@@ -149,20 +150,21 @@ impl AccessEntity {
         }
 
         let mut element = to_xml(root, &entity);
-        element.attributes.extend(
-            entity["name"]
-                .as_str()
-                .map(|name| ("name".to_owned(), name.to_owned())),
-        );
+        if let Some(name) = entity["name"].as_str() {
+            element
+                .attributes
+                .push(("name".to_owned(), name.to_owned()));
+        }
         set_children(
             &format!("AccessEntity.ChildNodes.{step}.{root}"),
             &element,
             state,
         );
 
-        let (content_type, text) = match self.is_json {
-            true => ("application/json", entity.to_string()),
-            false => ("application/xml", render_xml(&element)),
+        let (content_type, text) = if self.is_json {
+            ("application/json", entity.to_string())
+        } else {
+            ("application/xml", render_xml(&element))
         };
         let mut message = HttpMessage::response(StatusCode::OK);
         message.set_content(text);
@@ -195,9 +197,10 @@ impl EntityQuery {
                 json!(directory.find(self.get(EntityLookup::Key)?)?.credential),
             ),
             EntityKind::Developer => {
-                let name = match is_primary(EntityLookup::Developer) {
-                    true => self.get(EntityLookup::Developer)?,
-                    false => self.find_app(directory)?.developer.as_str(),
+                let name = if is_primary(EntityLookup::Developer) {
+                    self.get(EntityLookup::Developer)?
+                } else {
+                    self.find_app(directory)?.developer.as_str()
                 };
                 (
                     "Developer",

@@ -1,4 +1,5 @@
-//! `AssignMessage`: makes or changes a message, and sets variables.
+//! Apigee's policy `AssignMessage`: creates or changes a message, and sets variables. This module
+//! chooses the message, and `changes` edits it.
 
 use super::changes::{MessageChangeError, MessageChanges};
 use crate::bundle::XmlElement;
@@ -9,6 +10,7 @@ use crate::message::{HttpMessage, MessageKind, PathSuffix};
 use crate::variable::state::HeldKind;
 use crate::variable::{FlowState, VariableId};
 
+/// The type of the policy: in lower case for variables and fault codes, and as bundles spell it.
 pub const KIND: (&str, &str) = ("assignmessage", "AssignMessage");
 
 /// `AssignTo`: the message that is changed.
@@ -91,7 +93,8 @@ impl AssignedMessage {
     fn new_message(&self, variable: VariableId, state: &FlowState) -> HttpMessage {
         let is_in_response = state.resolve(VariableId::MESSAGE) == VariableId::RESPONSE;
         let mut message = HttpMessage::new(match variable {
-            // Editors write `type="request"` into every policy.
+            // The variable decides here, not `type`, because editors write `type="request"` into
+            // every policy.
             VariableId::RESPONSE | VariableId::ERROR => MessageKind::Response,
             VariableId::REQUEST => MessageKind::Request,
             _ => self.kind.unwrap_or(if is_in_response {
@@ -112,21 +115,25 @@ impl AssignedMessage {
 impl AssignMessage {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         let target = AssignedMessage::parse(element.child("AssignTo"), compiler);
-        let changes = MessageChanges::parse(element, false, compiler);
+        let ignores_unresolved = false;
+        let changes = MessageChanges::parse(element, ignores_unresolved, compiler);
         if changes.changes_forms() {
             compiler.names.read_form(target.variable);
         }
 
+        let (kind, _) = KIND;
         let replaces = target.is_new == Some(true) && target.variable.is_flow_message();
         Self {
             target,
             changes,
-            draft: replaces.then(|| compiler.policy_variable(KIND.0, "message")),
+            draft: replaces.then(|| compiler.policy_variable(kind, "message")),
         }
     }
 
     pub fn run(&self, step: &str, state: &mut FlowState) -> Result<(), FlowFault> {
         let target = self.target.variable(state);
+        // After a step has treated the request as a response, a route without a target echoes its
+        // body.
         state.facts.echoes_body |=
             target == VariableId::REQUEST && self.target.kind == Some(MessageKind::Response);
 

@@ -21,8 +21,8 @@ const DEFAULT_TTL: Duration = Duration::from_secs(300);
 const MAX_TTL: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// The budget of a proxy that `cacheMegabytes` does not name.
 const DEFAULT_MEGABYTES: u32 = 64;
-/// How long a look-up waits without `CacheLookupTimeoutInSeconds`. Meanwhile another node can take
-/// over the cache.
+/// How long a look-up waits without `CacheLookupTimeoutInSeconds`. This is long enough for a
+/// fail-over of the cache's owner.
 const DEFAULT_LOOKUP_SECONDS: u16 = 10;
 /// Begins the scope of a `Prefix`, so that a variable in it cannot name a different kind of scope.
 const PREFIX_MARK: char = '=';
@@ -97,7 +97,8 @@ pub struct CacheKey {
     fragments: Vec<TextOrRef>,
 }
 
-/// Which steps share an entry. All revisions of a proxy do, so a deployment ends no login.
+/// Which steps share an entry. All revisions of a proxy do, so that a deployment does not end the
+/// sessions kept in the cache.
 #[derive(Debug, Clone)]
 enum CacheScope {
     Prefix(TextOrRef),
@@ -307,7 +308,8 @@ impl CachePolicy {
             ..FlowFault::for_step(kind, code, error.to_string())
         };
         match self.operation {
-            // The next steps would take a failed look-up for a miss, and accept an id that is used.
+            // `continueOnError` must not skip this fault. The next steps would treat the failed
+            // look-up as a miss, and might accept a replayed id.
             CacheOperation::Lookup { .. } => FlowFault {
                 is_ambiguous: true,
                 ..fault("lookupcache")
@@ -379,10 +381,10 @@ impl CacheKey {
 
     /// Formats a key as flow variables show it.
     pub fn display_key(key: &ScopedKey) -> String {
-        key.scope.strip_prefix(PREFIX_MARK).map_or_else(
-            || key.key.clone(),
-            |prefix| format!("{prefix}__{}", key.key),
-        )
+        match key.scope.strip_prefix(PREFIX_MARK) {
+            Some(prefix) => format!("{prefix}__{}", key.key),
+            None => key.key.clone(),
+        }
     }
 
     pub fn read(&self, state: &FlowState) -> ScopedKey {
@@ -445,7 +447,7 @@ impl CacheExpiry {
 
         match self {
             Self::After(text) => {
-                // Scripts compute times with fractions.
+                // Scripts compute times with fractions, so this is parsed as a float.
                 let seconds = text
                     .read(state)
                     .trim()
@@ -455,15 +457,13 @@ impl CacheExpiry {
                 Some(Duration::try_from_secs_f64(seconds).map_or(MAX_TTL, |time| time.min(MAX_TTL)))
             }
             Self::TimeOfDay(text) => {
-                let time = NaiveTime::parse_from_str(text.read(state).trim(), "%H:%M:%S").ok();
-                let today = time.map(|time| now.date_naive().and_time(time).and_utc());
-                today.and_then(|today| {
-                    until(today).or_else(|| until(today + chrono::Duration::days(1)))
-                })
+                let time = NaiveTime::parse_from_str(text.read(state).trim(), "%H:%M:%S").ok()?;
+                let today = now.date_naive().and_time(time).and_utc();
+                until(today).or_else(|| until(today + chrono::Duration::days(1)))
             }
             Self::Date(text) => {
-                let date = NaiveDate::parse_from_str(text.read(state).trim(), "%m-%d-%Y").ok();
-                date.and_then(|date| until(date.and_time(NaiveTime::MIN).and_utc()))
+                let date = NaiveDate::parse_from_str(text.read(state).trim(), "%m-%d-%Y").ok()?;
+                until(date.and_time(NaiveTime::MIN).and_utc())
             }
         }
     }

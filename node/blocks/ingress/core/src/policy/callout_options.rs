@@ -1,4 +1,5 @@
-//! Options that the environment adds to a callout: retries, a cache, a cap and a circuit breaker.
+//! Options that the environment file adds to a callout (the call of a `ServiceCallout` policy):
+//! retries, a cache, a cap on concurrent calls, and a circuit breaker.
 //!
 //! The backoff, the retry budget and the breaker are those of [`callboard_policy::resiliency`].
 //! This module decides which responses of a callout count as failures.
@@ -98,7 +99,8 @@ impl CalloutGuard {
         // it.
         let leader_guard = flight.try_lock();
         if leader_guard.is_none() {
-            // The request before this one may have more time left.
+            // The request that calls the server may have a later deadline, so the wait ends at this
+            // one's own.
             let end = outside.sleep(time_until(deadline, clock.now()));
             drop(select(pin!(flight.lock()), pin!(end)).await);
         }
@@ -126,7 +128,7 @@ impl CalloutGuard {
 
     /// Returns the cache key of a call, or `None` if its response is not cacheable.
     fn cache_key(&self, call: &PreparedCall<'_>) -> Option<ScopedKey> {
-        // The body is not part of the key.
+        // The body is not part of the key, so only a GET without one is cached.
         let is_plain_get =
             call.message.verb == "GET" && call.message.content == MessageContent::Absent;
         if self.options.cache_seconds == 0 || !is_plain_get {
@@ -182,26 +184,28 @@ impl CalloutGuard {
         outside: &impl Outside,
         deadline: i64,
     ) -> CallOutcome {
-        let permit = self
-            .concurrency_cap
-            .as_ref()
-            .map(ConcurrencyCap::try_acquire);
-        if matches!(permit, Some(None)) {
-            return CallOutcome::new(Err(CallError::Refused(
-                "too many calls are in progress".to_owned(),
-            )));
-        }
+        let _permit = if let Some(cap) = &self.concurrency_cap {
+            let Some(permit) = cap.try_acquire() else {
+                return CallOutcome::new(Err(CallError::Refused(
+                    "too many calls are in progress".to_owned(),
+                )));
+            };
+            Some(permit)
+        } else {
+            None
+        };
 
-        let admitted = self
-            .breakers
-            .as_ref()
-            .map(|breakers| breakers.admit(server_key(call), clock));
-        let Ok(admitted) = admitted.transpose() else {
-            return CallOutcome::new(Err(CallError::OpenBreaker));
+        let admitted = match &self.breakers {
+            Some(breakers) => match breakers.admit(server_key(call), clock) {
+                Ok(admitted) => Some(admitted),
+                Err(_) => return CallOutcome::new(Err(CallError::OpenBreaker)),
+            },
+            None => None,
         };
 
         let outcome = self.send_with_retries(call, clock, outside, deadline).await;
         if let Some(mut admitted) = admitted {
+            // Dropping the guard reports this result to the breaker.
             admitted.end = classify_result(&outcome.response);
         }
         outcome
@@ -228,14 +232,20 @@ impl CalloutGuard {
             let server_delay = retry_after(&outcome.response, clock.now());
             let now = clock.instant();
             let random = f64::from(clock.random() as u32) / f64::from(u32::MAX);
-            match attempts.next_within(remaining, FailureKind::NoResponse, now, random) {
-                Some(backoff)
-                    if server_delay < remaining && self.retry_budget.lock().withdraw(now) =>
-                {
-                    outside.sleep(backoff.max(server_delay)).await
-                }
-                Some(_) | None => return outcome,
+            let Some(backoff) =
+                attempts.next_within(remaining, FailureKind::NoResponse, now, random)
+            else {
+                return outcome;
+            };
+            if server_delay >= remaining {
+                return outcome;
             }
+
+            let is_within_budget = self.retry_budget.lock().withdraw(now);
+            if !is_within_budget {
+                return outcome;
+            }
+            outside.sleep(backoff.max(server_delay)).await;
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Changes of a message: `Copy`, `Remove`, `Add`, `Set` and `AssignVariable`, in the order of the
 //! document.
 //!
-//! AssignMessage, RaiseFault and ServiceCallout share them.
+//! Apigee's policies AssignMessage, RaiseFault and ServiceCallout share them. `parse` reads them
+//! from XML, and `parts` applies them to single parts of a message.
 
 mod parse;
 mod parts;
@@ -123,11 +124,11 @@ impl MessageChanges {
                 "Remove" => {
                     changes.push(MessageChange::Remove(parse_selected_parts(child, compiler)))
                 }
-                "Add" => changes.push(MessageChange::Add(parse_written_parts(
-                    child,
-                    compiler,
-                    &mut Vec::new(),
-                ))),
+                "Add" => {
+                    let mut ignored_types = Vec::new();
+                    let parts = parse_written_parts(child, compiler, &mut ignored_types);
+                    changes.push(MessageChange::Add(parts));
+                }
                 "Set" => {
                     if child.child("Payload").is_some_and(XmlElement::is_blank) {
                         changes.push(MessageChange::Remove(Some(vec![ChangedPart::Payload])));
@@ -172,8 +173,8 @@ impl MessageChanges {
         }
     }
 
-    /// Whether it changes parameters of a form. The body is then read first, because the others
-    /// stay.
+    /// Whether it changes parameters of a form. The body is then read first, because its other
+    /// parameters must be kept.
     pub fn changes_forms(&self) -> bool {
         let is_form = |part: &ChangedPart| matches!(part, ChangedPart::Form(..));
         self.changes.iter().any(|change| match change {
@@ -221,8 +222,10 @@ impl MessageChanges {
                         remove(message, parts.as_deref());
                     }
                 }
-                MessageChange::Add(parts) => self.write(parts, target, state, true)?,
-                MessageChange::Set(parts) => self.write(parts, target, state, false)?,
+                MessageChange::Add(parts) | MessageChange::Set(parts) => {
+                    let adds = matches!(change, MessageChange::Add(_));
+                    self.write(parts, target, state, adds)?;
+                }
                 MessageChange::ContentType(text) => {
                     let text = text.render(state, self.ignores_unresolved)?;
                     if let Some(message) = state.message_mut(target) {
@@ -231,6 +234,8 @@ impl MessageChanges {
                 }
                 MessageChange::Assign { variable, value } => {
                     let value = self.evaluate(value, state)?;
+                    // The variable may name a part of `replaced`. The swap sends that write to the
+                    // new message.
                     state.swap(target, replaced);
                     let written = state.write(*variable, value);
                     state.swap(target, replaced);
@@ -250,10 +255,11 @@ impl MessageChanges {
         adds: bool,
     ) -> Result<(), MessageChangeError> {
         for (part, text) in parts {
-            // A value in a path must not begin a query.
-            let text = match *part == ChangedPart::Path {
-                true => text.render_path(state, self.ignores_unresolved)?,
-                false => text.render(state, self.ignores_unresolved)?,
+            // A value in a path must not begin a query, so it is escaped.
+            let text = if *part == ChangedPart::Path {
+                text.render_path(state, self.ignores_unresolved)?
+            } else {
+                text.render(state, self.ignores_unresolved)?
             };
             if let Some(message) = state.message_mut(target) {
                 write(message, part, text, adds)?;
@@ -316,7 +322,11 @@ fn copy(
 
     match parts {
         None => copy_whole(from, to),
-        Some(parts) => parts.iter().for_each(|part| copy_part(&from, to, part)),
+        Some(parts) => {
+            for part in parts {
+                copy_part(&from, to, part);
+            }
+        }
     }
     Ok(())
 }

@@ -3,6 +3,10 @@
 //!
 //! Invariant: a check that cannot decide fails. An element that a check does not know may be a
 //! misspelled rule, so the bundle is refused.
+//!
+//! `CheckPolicy::parse` shows which module implements each type. The others are shared: `elements`
+//! reads settings, `claims`, `published_keys` and `jwt_error` serve the JWT policies, and `schema`
+//! and `strict_json` validate JSON.
 
 mod addresses;
 mod claims;

@@ -1,4 +1,7 @@
-//! `JSONToXML` and `XMLToJSON`: convert a body or a variable between the two formats.
+//! The `JSONToXML` and `XMLToJSON` policies: convert a body or a variable between the two formats.
+//!
+//! The output can be far larger than the input, so it is charged to the request's work budget while
+//! it is written.
 
 use callboard_util::work::{OverBudget, WorkBudget};
 use indexmap::IndexMap;
@@ -34,7 +37,7 @@ struct ConvertOptions {
     namespace_separator: Option<String>,
     /// The JSON member for the namespaces that an element declares. `None`: they are left out.
     namespace_block: Option<String>,
-    /// The name of the default namespace in this member.
+    /// The key of the default namespace in the member `namespace_block`.
     default_namespace: String,
     /// Whether an element that has only text becomes an object, too.
     has_text_members: bool,
@@ -46,7 +49,7 @@ struct ConvertOptions {
     arrays: Vec<ArrayPath>,
 }
 
-/// The options of a named format.
+/// The options that a `<Format>` stands for. Explicit `<Options>` override them.
 fn format_options(format: &str) -> &'static [(&'static str, &'static str)] {
     match format {
         "xml.com" => &[
@@ -92,6 +95,14 @@ impl ArrayPath {
             unwraps: element.attribute_flag("unwrap", false),
         }
     }
+}
+
+/// The attributes and children of an element that get the same name in JSON.
+#[derive(Default)]
+struct MemberGroup<'a> {
+    values: Vec<Value>,
+    /// The `<TreatAsArray>` path that applies to them, if any.
+    array: Option<&'a ArrayPath>,
 }
 
 impl ConvertPolicy {
@@ -193,7 +204,7 @@ impl ConvertPolicy {
             HeldKind::Message => {
                 if let Some(message) = state.message_mut(self.output) {
                     message.set_content(converted);
-                    // A constant text is a valid header.
+                    // This cannot fail, because both content types are valid header values.
                     let _ = message.set_content_type(content_type);
                 }
             }
@@ -269,18 +280,18 @@ impl ConvertOptions {
                     if *member == self.text_name {
                         xml.push(escape_value(value))?;
                     } else if let Value::Array(items) = value {
-                        items
-                            .iter()
-                            .try_for_each(|item| self.write_element(member, item, xml))?;
+                        for item in items {
+                            self.write_element(member, item, xml)?;
+                        }
                     } else {
                         self.write_element(member, value, xml)?;
                     }
                 }
             }
             Value::Array(items) => {
-                items
-                    .iter()
-                    .try_for_each(|item| self.write_element(&self.array_item, item, xml))?;
+                for item in items {
+                    self.write_element(&self.array_item, item, xml)?;
+                }
             }
             Value::String(_) | Value::Number(_) | Value::Bool(_) => {
                 xml.push(escape_value(value))?
@@ -295,7 +306,7 @@ impl ConvertOptions {
     fn to_json(&self, root: &XmlElement) -> Value {
         let (mut element, mut path) = (root, vec![local_name(&root.name)]);
         for _ in 1..self.stripped_levels {
-            // With several children, this level is the content.
+            // Only an element with exactly one child can be stripped.
             let [inner] = &*element.children else { break };
             element = inner;
             path.push(local_name(&inner.name));
@@ -321,11 +332,9 @@ impl ConvertOptions {
     fn element_to_json<'a>(&self, element: &'a XmlElement, path: &mut Vec<&'a str>) -> Value {
         let text = element.trimmed_text();
         // Members of the same name become an array.
-        let mut groups: IndexMap<String, (Vec<Value>, Option<&ArrayPath>)> = IndexMap::new();
-        if let Some(block) = self
-            .namespace_block
-            .as_ref()
-            .filter(|_| !element.namespaces.is_empty())
+        let mut groups: IndexMap<String, MemberGroup<'_>> = IndexMap::new();
+        if let Some(block) = &self.namespace_block
+            && !element.namespaces.is_empty()
         {
             let name = |prefix: &String| {
                 if prefix.is_empty() {
@@ -339,38 +348,38 @@ impl ConvertOptions {
                 .namespaces
                 .iter()
                 .map(|(prefix, uri)| (name(prefix), uri.as_str().into()));
-            groups
-                .entry(block.clone())
-                .or_default()
-                .0
-                .push(Value::Object(namespaces.collect()));
+            let group = groups.entry(block.clone()).or_default();
+            group.values.push(Value::Object(namespaces.collect()));
         }
         for (name, value) in &element.attributes {
             let name = format!("{}{}", self.attribute_prefix, self.member_name(name));
-            groups.entry(name).or_default().0.push(self.scalar(value));
+            let group = groups.entry(name).or_default();
+            group.values.push(self.scalar(value));
         }
 
-        let is_plain = element.children.is_empty() && groups.is_empty();
-        match text {
-            "" if is_plain && self.recognizes_null => return Value::Null,
-            "" => {}
-            text if is_plain && !self.has_text_members => return self.scalar(text),
-            _ => {}
+        let is_leaf = element.children.is_empty() && groups.is_empty();
+        if is_leaf && text.is_empty() && self.recognizes_null {
+            return Value::Null;
+        }
+        if is_leaf && !text.is_empty() && !self.has_text_members {
+            return self.scalar(text);
         }
 
         for child in &element.children {
             path.push(local_name(&child.name));
-            let array = || self.arrays.iter().find(|array| array.names == *path);
             let group = groups
                 .entry(self.member_name(&child.name))
-                .or_insert_with(|| (Vec::new(), array()));
-            group.0.push(self.element_to_json(child, path));
+                .or_insert_with(|| MemberGroup {
+                    values: Vec::new(),
+                    array: self.arrays.iter().find(|array| array.names == *path),
+                });
+            group.values.push(self.element_to_json(child, path));
             path.pop();
         }
 
         let is_only_member = groups.len() == 1 && text.is_empty();
         let mut members = Map::new();
-        for (name, (mut values, array)) in groups {
+        for (name, MemberGroup { mut values, array }) in groups {
             let value = match values.pop() {
                 Some(only) if values.is_empty() && array.is_none() => only,
                 last => Value::Array(values.into_iter().chain(last).collect()),
@@ -386,6 +395,7 @@ impl ConvertOptions {
         Value::Object(members)
     }
 
+    /// Converts a text to a JSON string, or to a boolean or number if the options ask for that.
     fn scalar(&self, text: &str) -> Value {
         match text {
             "true" | "false" if self.recognizes_booleans => Value::Bool(text == "true"),

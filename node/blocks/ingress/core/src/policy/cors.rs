@@ -1,7 +1,7 @@
 //! `CORS`: lets pages of other origins read the responses of a proxy.
 //!
-//! The policy runs early, but its headers are added at the very end. So a page can read faults,
-//! too.
+//! The policy runs early, but only stores its headers in the flow's state. `add_headers` puts them
+//! on the response at the very end, so that a page can read fault responses too.
 //!
 //! Sources: Apigee's reference, "CORS policy"; WHATWG, Fetch Standard, "CORS protocol".
 
@@ -88,6 +88,7 @@ impl CorsStep {
 
         let mut response_headers = HeaderMap::new();
         if origin.is_empty() {
+            // Even an empty set makes `add_headers` remove the permissions that a target grants.
             state.facts.cors = Some(Box::new(response_headers));
             return Ok(());
         }
@@ -99,13 +100,14 @@ impl CorsStep {
         let max_age = self.render_list(&self.max_age, step, state)?;
 
         let allowed = allowed_origin(&origins, &origin);
-        let specific_headers = match is_preflight {
-            true => vec![
+        let specific_headers = if is_preflight {
+            vec![
                 (ACCESS_CONTROL_ALLOW_METHODS, methods.as_str()),
                 (ACCESS_CONTROL_ALLOW_HEADERS, headers.as_str()),
                 (ACCESS_CONTROL_MAX_AGE, max_age.as_str()),
-            ],
-            false => vec![(ACCESS_CONTROL_EXPOSE_HEADERS, exposed.as_str())],
+            ]
+        } else {
+            vec![(ACCESS_CONTROL_EXPOSE_HEADERS, exposed.as_str())]
         };
         if let Some(allowed) = allowed {
             let credentials = if self.allows_credentials { "true" } else { "" };
@@ -122,6 +124,7 @@ impl CorsStep {
             );
         }
 
+        // In the order of `VARIABLES`.
         let values = [
             self.allows_credentials.to_string(),
             headers,
@@ -144,7 +147,8 @@ impl CorsStep {
             return Ok(());
         }
         state.facts.cors = Some(Box::new(response_headers));
-        // A preflight request has no credentials, so it must not reach the steps that ask for them.
+        // A preflight request has no credentials, so it is answered here, before the steps that ask
+        // for them. This applies only while the current message is still the request.
         if is_preflight && state.resolve(VariableId::MESSAGE) == VariableId::REQUEST {
             state.set_message(VariableId::RESPONSE, HttpMessage::response(StatusCode::OK));
             state.facts.shortcut = Some(FlowShortcut::ToResponse);
@@ -180,8 +184,8 @@ fn header_text(request: &HttpMessage, name: HeaderName) -> String {
         .to_owned()
 }
 
-/// Gives the response the headers of the policy. A target cannot allow an origin that the policy
-/// does not allow.
+/// Adds the policy's headers to the response. The target's own permissions are removed first, so
+/// that it cannot allow an origin that the policy does not.
 pub fn add_headers(headers: HeaderMap, response: &mut HttpMessage) {
     response.headers.remove(ACCESS_CONTROL_ALLOW_ORIGIN);
     response.headers.remove(ACCESS_CONTROL_ALLOW_CREDENTIALS);
@@ -205,7 +209,8 @@ fn allowed_origin<'a>(list: &str, origin: &'a str) -> Option<&'a str> {
     entries.any(|entry| entry == "*").then_some("*")
 }
 
-/// Reports the vendor's errors of deployment. A text with variables is known only in a request.
+/// Reports the errors that Apigee reports at deployment. The syntax of a text with variables is not
+/// checked, because its value is known only during a request.
 fn validate_settings(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
     let literal_text = |name: &str| element.child_text(name).filter(|text| !text.contains('{'));
     let is_method = |name: &str| Method::from_bytes(name.trim().as_bytes()).is_ok();

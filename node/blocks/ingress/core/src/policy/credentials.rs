@@ -1,4 +1,6 @@
-//! `VerifyAPIKey` and `BasicAuthentication`.
+//! Two policies for simple credentials. `VerifyAPIKey` admits a request with a known key, and
+//! describes the key's owner in flow variables. `BasicAuthentication` only encodes or decodes a
+//! user and a password; it verifies nothing.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +15,8 @@ use crate::environment::ApiKey;
 use crate::fault::FlowFault;
 use crate::variable::{FlowState, VariableId};
 
-/// Checks a key against the `apiKeys` of the environment, and against the keys of apps.
+/// Checks a key against the `apiKeys` of the environment, and then against the keys of developer
+/// apps, which are the API clients registered in the `ClientDirectory`.
 #[derive(Debug, Clone)]
 pub struct VerifyApiKey {
     key_variable: VariableId,
@@ -37,7 +40,7 @@ impl VerifyApiKey {
             attributes,
         } in compiler.environment.api_keys.clone()
         {
-            // A key that is missing on this node never matches.
+            // A key whose value is not available on this node never matches.
             let Some(key) = key.text().map(str::to_owned) else {
                 continue;
             };
@@ -57,10 +60,12 @@ impl VerifyApiKey {
             let describes_owner =
                 |name: &str| name.starts_with("apiproduct.") || name.starts_with("developer.");
             let variables: Vec<(String, String)> = builtin.chain(attributes).collect();
+
             let short_names = variables
                 .iter()
                 .filter(|(name, _)| name == "client_id" || describes_owner(name.as_str()));
-            // Quotas and logs of bundles use the short names.
+            // These are also set without the prefix `verifyapikey.<policy>.`, because the quotas
+            // and logs of bundles use such short names.
             let short_names = short_names.flat_map(|(name, value)| {
                 [(name.clone(), value), (format!("apigee.{name}"), value)]
             });

@@ -1,4 +1,8 @@
-//! The `ExtractVariables` policy, which extracts values from a message or a string into variables.
+//! Apigee's `ExtractVariables` policy, which copies values from a message or a string into flow
+//! variables, so that later steps and conditions can use them.
+//!
+//! This file evaluates JSONPath and XPath on bodies. `patterns` matches paths, headers, parameters
+//! and variables.
 
 mod patterns;
 
@@ -14,6 +18,7 @@ use crate::variable::state::HeldKind;
 use crate::variable::{FlowState, FlowValue, VariableId};
 use patterns::{TextPatterns, parse_patterns};
 
+/// The policy's name in fault codes.
 const KIND: &str = "extractvariables";
 
 /// The type that an extracted value is cast to.
@@ -27,7 +32,9 @@ enum ValueType {
 
 /// An error while extracting values from a JSON or XML document.
 enum ExtractError {
+    /// The document or a query on it is invalid.
     Document(String),
+    /// A value does not have the type that its variable declares.
     Cast(String),
 }
 
@@ -91,7 +98,7 @@ impl ExtractVariables {
 
         for child in &element.children {
             match &*child.name {
-                // Editors write these.
+                // Proxy editors leave empty payload elements behind, so these are not errors.
                 "JSONPayload" | "XMLPayload" if child.is_blank() => {}
                 "JSONPayload" => policy
                     .json_variables
@@ -200,8 +207,9 @@ impl ExtractVariables {
             let text = match source {
                 JsonSource::Query(query) => query.find_text(&document, JsonResult::All),
                 JsonSource::Template(path) => {
+                    let ignores_unresolved = true;
                     let path = path
-                        .render(state, true)
+                        .render(state, ignores_unresolved)
                         .map_err(|error| error.to_string())?;
                     pay_for_pattern(&path, &state.budget).map_err(|error| error.to_string())?;
                     JsonQuery::parse(&path)?.find_text(&document, JsonResult::All)
@@ -295,8 +303,11 @@ fn parse_json_variables(
         };
 
         let id = compiler.names.output(&format!("{prefix}{name}"));
-        compiler.names.is_costly |=
-            !matches!(&source, JsonSource::Query(query) if !query.is_costly);
+        compiler.names.is_costly |= match &source {
+            JsonSource::Query(query) => query.is_costly,
+            // The query is not known until a request arrives.
+            JsonSource::Template(_) => true,
+        };
         values.push((id, source, ValueType::parse(variable.attribute("type"))));
     }
 

@@ -1,6 +1,6 @@
 //! The variables that tell later steps whether a policy has failed, and why.
 //!
-//! Source: "Fault variables" in the vendor's reference of each policy.
+//! Source: "Fault variables" in Apigee's reference of each policy.
 
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
@@ -54,6 +54,8 @@ impl FailureVariables {
             .map(|(name, detail)| (compiler.policy_variable(prefix, name), *detail))
             .collect();
 
+        // All policies of a type share this variable. Only the types in `checks` reset it on
+        // success.
         let type_failed = compiler.output(&format!(
             "{}.failed",
             if prefix == "jwt" { "JWT" } else { prefix }

@@ -1,7 +1,8 @@
-//! `Javascript`: runs scripts of the bundle on the variables of the flow.
+//! `Javascript`: runs scripts of a proxy bundle on the variables of the flow.
 //!
-//! The node runs a script on another thread. The flow lends its variables to that thread, and
-//! takes them back when the script has ended.
+//! The node runs a script on another thread. The flow lends its variables to that thread, and takes
+//! them back when the script has ended. `host` is what the script can call. At deployment, a survey
+//! of the source text tells the compiler which variables, bodies and hosts the scripts may use.
 
 mod host;
 
@@ -29,8 +30,8 @@ use crate::variable::{FlowState, VariableId};
 /// The time limit of a policy whose `timeLimit` is missing or 0.
 const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(30);
 const MAX_TIME_LIMIT: Duration = Duration::from_secs(300);
-/// The maximum number of a policy's literals that become variables of the proxy. Scripts look up
-/// other variables by name.
+/// The maximum number of string literals in a policy's scripts that are declared in advance as
+/// possible variable names or URLs. Further variables are looked up by name at run time.
 const MAX_DECLARED_LITERALS: usize = 1_000;
 
 /// A compiled `Javascript` policy.
@@ -88,6 +89,7 @@ impl JavascriptPolicy {
                 ))
             })
             .collect();
+        // A script may use the value of a property as a variable name or as a URL.
         survey
             .literals
             .extend(properties.iter().map(|(_, value)| value.clone()));
@@ -122,13 +124,14 @@ impl JavascriptPolicy {
             self.time_limit.min(Duration::from_millis(remaining_ms))
         });
 
+        let is_traced = false;
         // The script runs on another thread, so a placeholder stands in for the state meanwhile.
         let placeholder = FlowState::new(
             state.shared_names(),
             FlowFacts::default(),
             state.clock.clone(),
             state.budget.clone(),
-            false,
+            is_traced,
         );
         let shared_state = Arc::new(Mutex::new(std::mem::replace(state, placeholder)));
 
@@ -242,16 +245,15 @@ fn declare_script_usage(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>
         text.len() < 256 && text.contains('.') && text.chars().all(is_name_char)
     };
 
-    // A script may keep a name in a variable of its own.
-    let possible_names = survey
-        .literals
-        .iter()
-        .filter(is_name)
-        .filter(|_| !survey.prefixes.is_empty());
-    for name in possible_names.take(MAX_DECLARED_LITERALS) {
-        compiler.names.id(name);
-        if survey.written_prefixes.contains("") && !survey.variables.contains(name) {
-            compiler.output(name);
+    // A script that computes variable names may take them from any of its string literals.
+    if !survey.prefixes.is_empty() {
+        let may_write_any_name = survey.written_prefixes.contains("");
+        let possible_names = survey.literals.iter().filter(is_name);
+        for name in possible_names.take(MAX_DECLARED_LITERALS) {
+            compiler.names.id(name);
+            if may_write_any_name && !survey.variables.contains(name) {
+                compiler.output(name);
+            }
         }
     }
 
@@ -300,8 +302,9 @@ fn declare_script_usage(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>
         .addresses
         .iter()
         .map(|text| text.trim_end_matches('/'));
+    let is_trusted = true;
     let urls = urls
-        .filter(|text| TargetUrl::parse(text, true, None).is_ok())
+        .filter(|text| TargetUrl::parse(text, is_trusted, None).is_ok())
         .take(MAX_DECLARED_LITERALS);
     compiler.names.literal_urls.extend(urls.map(str::to_owned));
 }

@@ -1,4 +1,5 @@
-//! `KeyValueMapOperations`: reads and changes named maps of the environment.
+//! Apigee's `KeyValueMapOperations` policy, which reads and changes named maps. Proxies keep
+//! settings and other values there that outlive a request.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -32,6 +33,7 @@ enum MapOperation {
 #[derive(Debug, Clone)]
 pub struct KeyValueMapPolicy {
     map_name: TextOrRef,
+    /// The proxy or policy that owns the entries. It is empty if the whole environment shares them.
     scope: String,
     /// The operations, each with the parts of its key.
     operations: Vec<(Vec<TextOrRef>, MapOperation)>,

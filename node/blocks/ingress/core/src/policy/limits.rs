@@ -1,4 +1,7 @@
-//! The rate-limiting policies `Quota` and `SpikeArrest`.
+//! Apigee's rate-limiting policies.
+//!
+//! This file has `Quota`, which allows each client a number of requests per time window.
+//! `spike_arrest` smooths bursts, and `identifier` bounds the size of the counter keys of both.
 
 mod identifier;
 mod spike_arrest;
@@ -18,7 +21,7 @@ use crate::variable::{FlowState, VariableId};
 use identifier::bounded_identifier;
 pub use spike_arrest::SpikeArrest;
 
-/// The vendor's default of `count`.
+/// Apigee's default of `count`.
 const DEFAULT_COUNT: u64 = 2_000;
 /// The default `StartTime` of calendar windows. A year and a week begin on this day.
 const DEFAULT_START_TIME: &str = "2001-01-01 00:00:00";
@@ -42,7 +45,7 @@ enum QuotaMode {
 struct QuotaVariables {
     /// The variables named in `COUNT_VARIABLES`. A policy with classes has a second set.
     counts: Vec<[VariableId; 4]>,
-    /// The name of the identifier variable. The identifier may be a key, so it is set by name:
+    /// The name of the identifier variable. The identifier may be an API key, so it is set by name:
     /// traces then show it only if a step reads it.
     identifier: String,
     class: VariableId,
@@ -51,13 +54,18 @@ struct QuotaVariables {
 
 impl QuotaVariables {
     fn declare(allowance: &Allowance, compiler: &mut BundleCompiler<'_>) -> Self {
-        let prefixes = std::iter::once("").chain(allowance.classes.as_ref().map(|_| "class."));
+        let prefixes: &[&str] = if allowance.classes.is_some() {
+            &["", "class."]
+        } else {
+            &[""]
+        };
         let identifier = format!("ratelimit.{}.identifier", compiler.policy_name);
         compiler.names.sources.write(&identifier);
 
         let mut policy_variable = |name: &str| compiler.policy_variable("ratelimit", name);
         Self {
             counts: prefixes
+                .iter()
                 .map(|prefix| {
                     COUNT_VARIABLES.map(|name| policy_variable(&format!("{prefix}{name}")))
                 })
@@ -196,10 +204,10 @@ impl QuotaPolicy {
                 ..XmlElement::default()
             };
             let mut child = setting(name).cloned().unwrap_or_else(default_element);
-            if child.attribute("ref").is_none() {
-                child.attributes.extend(
-                    product_variable(variable).map(|variable| ("ref".to_owned(), variable)),
-                );
+            if child.attribute("ref").is_none()
+                && let Some(variable) = product_variable(variable)
+            {
+                child.attributes.push(("ref".to_owned(), variable));
             }
             child
         };
@@ -278,12 +286,10 @@ impl QuotaPolicy {
             QuotaMode::Both => !response.is_allowed,
         };
 
-        // A refused request is not counted. But fault rules check this variable, so it must be
-        // above 0.
-        let exceeded = response
-            .used
-            .saturating_sub(allowed)
-            .max(u64::from(is_exceeded));
+        // A refused request is not counted in `used`. But fault rules check `exceed.count`, so it
+        // must be above 0 after a refusal.
+        let excess = response.used.saturating_sub(allowed);
+        let exceeded = if is_exceeded { excess.max(1) } else { excess };
         let counts = [
             allowed,
             response.used.min(allowed),
@@ -317,8 +323,8 @@ impl QuotaPolicy {
     }
 
     fn counter_key(&self, proxy_scope: &str, identifier: &str, window_ms: u64) -> ScopedKey {
-        // Clients of different products may share an identifier, although their windows have
-        // different lengths.
+        // Clients of different products may share an identifier although their windows have
+        // different lengths, so the length is part of the key.
         let counter = bounded_identifier(identifier);
         let counter = if self.uses_product_config {
             format!("{counter} {window_ms}")

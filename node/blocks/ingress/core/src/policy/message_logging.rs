@@ -91,9 +91,13 @@ impl MessageLogging {
 
     pub fn run(&self, step: &str, state: &FlowState, log: &impl MessageLog) {
         for (message, syslog) in &self.messages {
-            let text = message.render(state, true).unwrap_or_default();
+            let ignores_unresolved = true;
+            let text = message
+                .render(state, ignores_unresolved)
+                .unwrap_or_default();
             match syslog {
-                // The server may need a secret in the line, such as the token of an account.
+                // Secrets are not masked here, because the syslog server may need one in the line,
+                // such as the token of an account.
                 Some(syslog) => log.send_syslog(
                     &syslog.server,
                     syslog.header(self.severity, state) + &sanitize_line(&text),
@@ -190,7 +194,7 @@ impl SyslogSettings {
             return String::new();
         }
 
-        // The facility is 1, "user-level messages".
+        // The priority is 8 times the facility (1, "user-level messages") plus the severity.
         let priority = match severity {
             LoggedSeverity::Alert => 9,
             LoggedSeverity::Error => 11,

@@ -1,5 +1,5 @@
-//! OAuth 2.0: `OAuthV2`, `GetOAuthV2Info`, `SetOAuthV2Info`, `DeleteOAuthV2Info` and
-//! `RevokeOAuthV2`.
+//! Apigee's policies that make a proxy an OAuth 2.0 server: `OAuthV2`, `GetOAuthV2Info`,
+//! `SetOAuthV2Info`, `DeleteOAuthV2Info` and `RevokeOAuthV2`.
 //!
 //! ```text
 //!   records   what is stored of a token, and when it counts as revoked

@@ -1,4 +1,4 @@
-//! `RaiseFault`: ends the flow with a response that the policy builds.
+//! Apigee's `RaiseFault` policy, which ends the flow with a response that the policy builds.
 
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -10,7 +10,10 @@ use crate::fault::FlowFault;
 use crate::message::{HttpMessage, MessageContent};
 use crate::variable::{FlowState, VariableId};
 
-const KIND: (&str, &str) = ("raisefault", "RaiseFault");
+/// The policy's type in variable names and fault codes.
+const KIND: &str = "raisefault";
+/// The policy's type in error messages, which is also the name of its fault.
+const KIND_AND_TITLE: &str = "RaiseFault";
 
 /// A compiled `RaiseFault` policy.
 #[derive(Debug, Clone)]
@@ -36,7 +39,7 @@ impl RaiseFault {
 
         Self {
             response: changes,
-            scratch: compiler.policy_variable(KIND.0, "answer"),
+            scratch: compiler.policy_variable(KIND, "answer"),
             has_short_reason,
             has_payload,
         }
@@ -49,14 +52,14 @@ impl RaiseFault {
         } else {
             format!("Raising fault. Fault name : {step}")
         };
-        let default_fault = FlowFault::for_step(KIND.0, KIND.1, reason);
+        let default_fault = FlowFault::for_step(KIND, KIND_AND_TITLE, reason);
 
         state.set_message(
             self.scratch,
             HttpMessage::response(StatusCode::INTERNAL_SERVER_ERROR),
         );
         if let Err(error) = self.response.apply(self.scratch, state) {
-            return error.into_fault(KIND, step);
+            return error.into_fault((KIND, KIND_AND_TITLE), step);
         }
         let Some(mut response) = state.take_message(self.scratch) else {
             return default_fault;

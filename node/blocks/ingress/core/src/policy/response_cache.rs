@@ -2,7 +2,7 @@
 //!
 //! A bundle has the policy twice. In a request flow it looks for an entry, and in a response flow
 //! it stores one. After a hit, the flow resumes after the second occurrence, because the steps
-//! before it have already changed the entry.
+//! before it had already processed the response when it was stored.
 //!
 //! Sources: Apigee's reference, "ResponseCache policy" and "Support for HTTP response headers".
 
@@ -40,9 +40,11 @@ pub struct ResponseCache {
     excludes_errors: bool,
     uses_accept: bool,
     uses_cache_headers: bool,
-    /// The key of the look-up. Steps may change the request before its response is stored.
+    /// Remembers the key of the look-up, because steps may change the request before its response
+    /// is stored.
     lookup_key: VariableId,
-    /// The scope of the look-up. A step of another endpoint may store the response.
+    /// Remembers the scope of the look-up, because a step of a different endpoint may store the
+    /// response.
     lookup_scope: VariableId,
     display_key: VariableId,
     cache_name: VariableId,
@@ -67,6 +69,8 @@ impl ResponseCache {
             );
         }
 
+        // The compiler reads a condition from a `<Condition>` child, so the element is wrapped as
+        // one.
         let mut parse_condition = |name: &str| {
             let child = XmlElement {
                 name: "Condition".to_owned(),
@@ -139,9 +143,8 @@ impl ResponseCache {
 
     fn cache_key(&self, state: &FlowState) -> ScopedKey {
         let mut key = self.key.read(state);
-        if let Some(request) = state
-            .message(VariableId::REQUEST)
-            .filter(|_| self.uses_accept)
+        if self.uses_accept
+            && let Some(request) = state.message(VariableId::REQUEST)
         {
             for name in [ACCEPT, ACCEPT_ENCODING, ACCEPT_LANGUAGE, ACCEPT_CHARSET] {
                 key.key.push_str("__");
@@ -152,7 +155,8 @@ impl ResponseCache {
         key
     }
 
-    /// Returns the revision and the endpoint that an entry belongs to, or nothing if it is shared.
+    /// Returns the revision and the endpoint that an entry belongs to, or an empty string if it is
+    /// shared.
     ///
     /// This is kept in the entry's `path`, which a response does not use, so that `InvalidateCache`
     /// can still name the key.
@@ -226,15 +230,16 @@ impl ResponseCache {
         }
 
         let policy_ttl = self.expiry.as_ref().and_then(|expiry| expiry.read(state));
-        let header_ttl = self
-            .uses_cache_headers
-            .then(|| ttl_from_headers(response, state.clock.now()))
-            .flatten();
-        let ttl = policy_ttl
-            .into_iter()
-            .chain(header_ttl)
-            .min()
-            .unwrap_or(self.default_ttl);
+        let header_ttl = if self.uses_cache_headers {
+            ttl_from_headers(response, state.clock.now())
+        } else {
+            None
+        };
+        let ttl = match (policy_ttl, header_ttl) {
+            (Some(policy_ttl), Some(header_ttl)) => policy_ttl.min(header_ttl),
+            (Some(ttl), None) | (None, Some(ttl)) => ttl,
+            (None, None) => self.default_ttl,
+        };
 
         let mut entry = HttpMessage {
             path: self.entry_origin(state),

@@ -1,6 +1,6 @@
-//! `ServiceCallout`: calls another service in the middle of a flow.
+//! Apigee's `ServiceCallout` policy, which calls another service in the middle of a flow.
 //!
-//! A callout has three steps: the flow prepares the request, the node sends it, and the flow takes
+//! A callout has three phases: the flow prepares the request, the node sends it, and the flow takes
 //! the response. Sending does not use the flow's variables, so several callouts can run at the same
 //! time.
 
@@ -26,7 +26,7 @@ pub const KIND: &str = "servicecallout";
 const KIND_AND_TITLE: (&str, &str) = (KIND, "ServiceCallout");
 /// The time limit of a callout without `<Timeout>`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(55);
-/// The variable with the body of the latest response. The vendor's samples read it, although the
+/// The variable with the body of the latest response. Apigee's samples read it, although the
 /// reference does not list it.
 const LATEST_BODY: &str = "ServiceCallout.response";
 
@@ -48,6 +48,7 @@ struct CalloutVariables {
 pub struct ServiceCallout {
     /// The variable with the request, or `None` to create a message for each run.
     request: Option<VariableId>,
+    /// The variable in which the request is built if the policy names none.
     scratch: VariableId,
     clears_payload: bool,
     changes: MessageChanges,
@@ -56,6 +57,7 @@ pub struct ServiceCallout {
     timeout: Duration,
     connection: TargetConnection,
     variables: CalloutVariables,
+    /// Applies the environment's options for this callout, such as a circuit breaker.
     guard: Arc<CalloutGuard>,
     choices: FormatChoices,
 }
@@ -89,12 +91,13 @@ impl ServiceCallout {
             .unwrap_or_default();
         let scratch = compiler.output("servicecallout.request");
         compiler.names.sources.write(LATEST_BODY);
+        let ignores_unresolved = false;
 
         Some(Self {
             request: variable.map(|name| compiler.output_message(name)),
             scratch,
             clears_payload: request.attribute_flag("clearPayload", true),
-            changes: MessageChanges::parse(request, false, compiler),
+            changes: MessageChanges::parse(request, ignores_unresolved, compiler),
             response: response.map(|name| compiler.output(name)),
             timeout: timeout?,
             connection: connection?,
@@ -292,7 +295,8 @@ impl ServiceCallout {
             state.facts.balancing = outcome.balancing;
         }
         if let Some(url) = outcome.balanced_url {
-            self.set_url_variable(Some(url.text), false, state);
+            let is_set_by_flow = false;
+            self.set_url_variable(Some(url.text), is_set_by_flow, state);
         }
 
         if let Some(response) = self.response {
@@ -320,10 +324,8 @@ impl ServiceCallout {
             Ok(message) => {
                 let status = message.status.as_u16();
                 let is_success = self.connection.properties().success.contains(status);
-                if let Some(response) = self
-                    .response
-                    .filter(|_| is_success || self.choices.keeps_failed_answer)
-                {
+                let keeps_response = is_success || self.choices.keeps_failed_answer;
+                if keeps_response && let Some(response) = self.response {
                     state.set_message(response, message);
                 }
 

@@ -1,4 +1,5 @@
-//! `XSL`: transforms a document with a stylesheet of the bundle (XSLT 1.0, W3C, 1999).
+//! Apigee's `XSL` policy, which transforms a document with a stylesheet of the bundle (XSLT 1.0,
+//! W3C, 1999).
 
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;

@@ -1,7 +1,7 @@
 //! Authenticates outbound calls. With `<Authentication>`, a call carries a bearer token from the
 //! environment file, or it is not made.
 //!
-//! The vendor makes a token for the scopes or the audience. Here the operator provides one for each
+//! Apigee generates a token for the scopes or the audience. Here the operator provides one for each
 //! host. The token is added when the call leaves, so no variable has it.
 
 use std::collections::BTreeMap;
@@ -88,6 +88,9 @@ impl CallAuthentication {
         let CallDestination::Http { is_tls, host, .. } = &call.destination else {
             return default_token;
         };
+        if !*is_tls && !call.is_trusted {
+            return None;
+        }
 
         let domain_token = || {
             host.match_indices('.')
@@ -97,6 +100,5 @@ impl CallAuthentication {
             .get(host)
             .or_else(domain_token)
             .or(default_token)
-            .filter(|_| *is_tls || call.is_trusted)
     }
 }

@@ -33,7 +33,7 @@ pub struct BalancedServer {
     pub(crate) name: String,
     /// A name or an address, from the environment.
     pub host: String,
-    /// The port for calls. A health monitor may use another one.
+    /// The port for calls. A health monitor may use a different one.
     pub port: u16,
     /// Whether the environment or the bundle turns TLS on.
     pub is_tls: bool,

@@ -1,4 +1,7 @@
-//! Parses the `HTTPTargetConnection` of a ServiceCallout or a TargetEndpoint.
+//! Parses Apigee's `HTTPTargetConnection`, which says how a ServiceCallout or a TargetEndpoint
+//! reaches its server: by a URL or a load balancer, and with which TLS settings and token.
+//!
+//! `properties` parses timeouts and limits, and `health_monitor` the probes of a load balancer.
 
 mod health_monitor;
 mod properties;
@@ -128,10 +131,12 @@ impl HttpConnection {
 
     /// Applies [`HttpConnection::tls_refusal`] to a URL whose host may contain variables.
     fn tls_refusal_for_template(&self, url: &str) -> Option<&'static str> {
-        match TargetUrl::parse(url, true, None) {
+        let is_trusted = true;
+        match TargetUrl::parse(url, is_trusted, None) {
             Ok(url) => self.tls_refusal(&url),
             Err(_) if url.to_ascii_lowercase().starts_with("http://") => {
-                self.tls.as_ref()?.refusal(false, None)
+                let (is_tls, unknown_host) = (false, None);
+                self.tls.as_ref()?.refusal(is_tls, unknown_host)
             }
             Err(_) => None,
         }
@@ -158,9 +163,10 @@ impl HttpConnection {
 /// Compiles a `<URL>`. A fixed URL is validated, with a warning if it is public and unencrypted.
 fn parse_url_address(url: &str, compiler: &mut BundleCompiler<'_>) -> ConnectionAddress {
     let url = compiler.template_with(url, &TemplateSyntax::url());
+    let is_trusted = true;
     match url
         .as_plain()
-        .map(|plain| TargetUrl::parse(plain, true, None))
+        .map(|plain| TargetUrl::parse(plain, is_trusted, None))
     {
         Some(Ok(TargetUrl {
             destination:
@@ -250,15 +256,15 @@ fn parse_load_balancer(
             .collect();
     }
 
-    load_balancer.ejection.duration = match connection
+    let monitor = connection
         .child("HealthMonitor")
-        .and_then(parse_health_monitor)
-    {
-        Some(_) => Duration::MAX,
-        None => number("TargetDisableSecs").map_or(load_balancer.ejection.duration, |seconds| {
-            Duration::from_secs(seconds.into())
-        }),
-    };
+        .and_then(parse_health_monitor);
+    if monitor.is_some() {
+        // Only a successful probe readmits an ejected server.
+        load_balancer.ejection.duration = Duration::MAX;
+    } else if let Some(seconds) = number("TargetDisableSecs") {
+        load_balancer.ejection.duration = Duration::from_secs(seconds.into());
+    }
 
     let path = compiler.template_with(
         connection.child_text("Path").unwrap_or_default(),

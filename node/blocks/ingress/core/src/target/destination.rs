@@ -1,4 +1,5 @@
-//! What a ServiceCallout or a TargetEndpoint calls: a server, or another proxy of this node.
+//! What a ServiceCallout or a TargetEndpoint calls: a server, or another proxy of this node. Both
+//! kinds of connection produce a `PreparedCall`, so a flow treats them alike.
 
 use std::sync::LazyLock;
 
@@ -184,8 +185,9 @@ impl TargetConnection {
 /// Returns the path and query of `url`. A client may have chosen them, and the called proxy sees a
 /// local caller. So they must stay below the path that the bundle names.
 fn path_below(base: &str, url: &str) -> Result<String, PrepareError> {
-    let url = TargetUrl::parse(url, false, None)
-        .map_err(|error| PrepareError::Invalid(error.1.to_owned()))?;
+    let is_trusted = false;
+    let url = TargetUrl::parse(url, is_trusted, None)
+        .map_err(|error| PrepareError::Invalid(error.reason().to_owned()))?;
 
     if strip_segments(&url.path, base.trim_end_matches('/')).is_some() {
         Ok(format!("{}?{}", url.path, url.query))

@@ -1,4 +1,9 @@
-//! Sends a request to a server, and to another one if the first fails and the bundle allows it.
+//! Prepares and sends the outbound calls of a flow. If a server of a load balancer fails and the
+//! bundle allows it, the call is retried on a different one.
+//!
+//! Preparing reads the flow's variables, and sending does not, so several calls can run at the same
+//! time. A URL is *trusted* if the bundle or the environment names its destination; otherwise a
+//! client may have chosen it.
 
 use std::time::Duration;
 
@@ -63,8 +68,8 @@ pub enum PrepareError {
 }
 
 impl From<UnresolvedVariable> for PrepareError {
-    fn from(error: UnresolvedVariable) -> Self {
-        Self::Unresolved(error.0)
+    fn from(UnresolvedVariable(name): UnresolvedVariable) -> Self {
+        Self::Unresolved(name)
     }
 }
 
@@ -73,7 +78,9 @@ impl From<UrlError> for PrepareError {
         match error {
             UrlError::Unresolved(variable) => variable.into(),
             // The client sees this error, so it omits the URL, which may contain keys.
-            UrlError::Invalid(error) => Self::Invalid(format!("the URL is not valid: {}", error.1)),
+            UrlError::Invalid(error) => {
+                Self::Invalid(format!("the URL is not valid: {}", error.reason()))
+            }
         }
     }
 }
@@ -140,9 +147,11 @@ impl HttpConnection {
         let tls = self.tls(state)?;
         let address = match (&self.address, url) {
             (_, Some(url)) => {
-                let url = TargetUrl::parse(&url, false, tls.as_ref()).map_err(UrlError::Invalid)?;
-                let is_trusted = self.is_declared_destination(&url.destination, state);
-                PreparedAddress::Url(Box::new(TargetUrl { is_trusted, ..url }))
+                let is_trusted = false;
+                let mut url =
+                    TargetUrl::parse(&url, is_trusted, tls.as_ref()).map_err(UrlError::Invalid)?;
+                url.is_trusted = self.is_declared_destination(&url.destination, state);
+                PreparedAddress::Url(Box::new(url))
             }
             (ConnectionAddress::Url(url), None) => PreparedAddress::Url(Box::new(url.render(
                 state,
@@ -194,7 +203,8 @@ impl HttpConnection {
         let ConnectionAddress::Url(url) = &self.address else {
             return None;
         };
-        url.render(state, true, None).ok()
+        let ignores_unresolved = true;
+        url.render(state, ignores_unresolved, None).ok()
     }
 
     /// Whether the bundle or the environment names this destination. Then a flow may set a URL to
@@ -211,10 +221,11 @@ impl HttpConnection {
         };
 
         let literal_urls = &state.names().literal_urls;
+        let is_trusted = true;
         is_configured
             || literal_urls
                 .iter()
-                .any(|url| TargetUrl::parse(url, true, None).is_ok_and(has_destination))
+                .any(|url| TargetUrl::parse(url, is_trusted, None).is_ok_and(has_destination))
     }
 }
 
@@ -447,6 +458,7 @@ impl PreparedCall<'_> {
             return Err(CallError::Path(AmbiguousPath));
         }
 
+        // A URL that names only an actor type takes the id and the method from the path.
         if let CallDestination::Actor { id, .. } = &mut call.destination
             && id.is_empty()
         {
@@ -515,7 +527,7 @@ fn server_url(server: &BalancedServer, path: &str, tls: Option<TlsChoice>) -> Ta
             is_tls: *is_tls,
             host: host.clone(),
             port: *port,
-            tls: tls.filter(|_| *is_tls).map(Box::new),
+            tls: if *is_tls { tls.map(Box::new) } else { None },
         },
         is_trusted: true,
         path: path.to_owned(),

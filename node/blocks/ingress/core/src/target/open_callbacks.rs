@@ -1,5 +1,8 @@
-//! The callbacks of an app that a route or a connection opens by name. The node of the app refuses
-//! all others.
+//! The callbacks of an app that a route or a connection opens to clients by name.
+//!
+//! A callback is a path on which the app expects calls from its own node, such as events and jobs.
+//! A client could forge these, so the app's node refuses ingress calls to callbacks that are not
+//! opened.
 
 use callboard_policy::path_readings;
 
@@ -56,7 +59,10 @@ impl NamedCallback {
         let (verb, path) = entry.trim().rsplit_once(' ').unwrap_or(("", entry.trim()));
         let is_path = path == ALL_JOBS || (path.starts_with('/') && !path.contains(['*', '?']));
         let is_valid = is_path && verb.bytes().all(|letter| letter.is_ascii_uppercase());
-        is_valid.then(|| Self {
+        if !is_valid {
+            return None;
+        }
+        Some(Self {
             verb: (!verb.is_empty()).then(|| verb.to_owned()),
             path: path.to_owned(),
         })

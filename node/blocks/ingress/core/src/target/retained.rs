@@ -1,10 +1,12 @@
-//! Which headers and parameters a connection passes on: the properties `*.retain.*`.
+//! Filters the headers and query parameters that a target connection passes on, according to
+//! Apigee's properties `*.retain.*`.
 
 use http::HeaderMap;
 
 use crate::message::pairs::pairs;
 
-/// A list of names, and its switch `*.enabled`. A list overrides the switch.
+/// A list of names to pass on, and its switch `*.enabled`. Without a list, the switch passes all
+/// names or none. A list overrides the switch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RetainedNames {
     is_disabled: bool,

@@ -39,6 +39,7 @@ impl TlsSettings {
     }
 
     pub fn parse(info: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
+        // The third argument is the safe value, which applies if the element contains a variable.
         let enabled = parse_switch(info, "Enabled", true, compiler);
         let is_enforced = parse_switch(info, "Enforce", true, compiler) == Some(true);
         let uses_client_auth =
@@ -50,11 +51,13 @@ impl TlsSettings {
         let name = info.child_text("CommonName");
         let has_checks =
             uses_client_auth || name.is_some() || info.child_text("TrustStore").is_some();
+        let key_store = template("KeyStore");
+        let key_alias = template("KeyAlias");
         let settings = Self {
             is_enabled: is_enforced || enabled == Some(true),
             is_required: is_enforced || enabled.unwrap_or(has_checks),
-            key_store: template("KeyStore").filter(|_| uses_client_auth),
-            key_alias: template("KeyAlias").filter(|_| uses_client_auth),
+            key_store: if uses_client_auth { key_store } else { None },
+            key_alias: if uses_client_auth { key_alias } else { None },
             trust_store: template("TrustStore"),
             expected_name: name.filter(|name| !name.contains('*')).map(str::to_owned),
             host_pattern: name
@@ -127,10 +130,11 @@ impl TlsSettings {
     ///
     /// A variable has no value.
     pub fn render(&self, state: &FlowState) -> Result<TlsChoice, UnresolvedVariable> {
+        let ignores_unresolved = false;
         let render = |template: &Option<MessageTemplate>| {
             template
                 .as_ref()
-                .map(|template| template.render(state, false))
+                .map(|template| template.render(state, ignores_unresolved))
                 .transpose()
         };
         Ok(TlsChoice {

@@ -1,4 +1,8 @@
-//! The URL of a call, and what the message adds to it.
+//! Parses the URL of an outbound call, and joins it with the path and query of the message that is
+//! sent.
+//!
+//! Besides `http` and `https`, the scheme `callboard` names an app, a service or an actor of this
+//! cluster.
 
 use crate::message::{HttpMessage, PathSuffix, split_actor_path};
 use crate::outside::{CallDestination, ProxyChoice, TlsChoice};
@@ -22,6 +26,14 @@ pub struct TargetUrl {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is no URL of a target: {1}")]
 pub struct InvalidTarget(pub String, pub &'static str);
+
+impl InvalidTarget {
+    /// The reason without the URL, which is safe to show to a client.
+    pub(crate) fn reason(&self) -> &'static str {
+        let Self(_url, reason) = self;
+        reason
+    }
+}
 
 impl TargetUrl {
     /// Parses a URL. `is_trusted` says whether the bundle itself names the host.
@@ -52,7 +64,11 @@ impl TargetUrl {
                 let is_tls = scheme.eq_ignore_ascii_case("https");
                 let (host, port) =
                     host_and_port(authority, is_tls).ok_or(invalid("it has no host"))?;
-                let tls = tls.filter(|_| is_tls).cloned().map(Box::new);
+                let tls = if is_tls {
+                    tls.cloned().map(Box::new)
+                } else {
+                    None
+                };
                 (
                     CallDestination::Http {
                         is_tls,
@@ -147,9 +163,10 @@ fn host_and_port(authority: &str, is_tls: bool) -> Option<(String, u16)> {
 
     let is_host_char = |letter: char| letter.is_ascii_alphanumeric() || "-._:%".contains(letter);
     let is_valid = !host.is_empty() && host.chars().all(is_host_char);
-    let port = port
-        .filter(|port| !port.is_empty())
-        .map_or(Some(default_port), |port| port.parse().ok())?;
+    let port = match port {
+        None | Some("") => default_port,
+        Some(port) => port.parse().ok()?,
+    };
     is_valid.then(|| (host.to_ascii_lowercase(), port))
 }
 

@@ -1,5 +1,6 @@
 //! The URL that a bundle gives for a server. It may have variables, so a client may be able to
-//! choose the host.
+//! choose the host. A rendered URL is therefore marked as trusted only if no variable has changed
+//! its destination.
 
 use super::TargetUrl;
 use super::url::InvalidTarget;
@@ -27,7 +28,7 @@ impl UrlTemplate {
     pub fn new(template: MessageTemplate) -> Self {
         let text = template.first_text();
         let has_fixed_host = match text.split_once("://") {
-            // Both the kind and the name must be plain text.
+            // In `callboard://KIND/NAME/`, both the kind and the name must be plain text.
             Some((scheme, rest)) if scheme.trim().eq_ignore_ascii_case("callboard") => {
                 rest.matches('/').count() >= 2
             }
@@ -35,8 +36,9 @@ impl UrlTemplate {
             None => false,
         };
 
+        let is_trusted = true;
         Self {
-            literal: TargetUrl::parse(text, true, None).ok(),
+            literal: TargetUrl::parse(text, is_trusted, None).ok(),
             has_fixed_host,
             template,
         }
@@ -53,7 +55,10 @@ impl UrlTemplate {
         ignores_unresolved: bool,
         tls: Option<&TlsChoice>,
     ) -> Result<TargetUrl, UrlError> {
-        if let (Some(_), Some(url), None) = (self.template.as_plain(), &self.literal, tls) {
+        if self.template.as_plain().is_some()
+            && tls.is_none()
+            && let Some(url) = &self.literal
+        {
             return Ok(url.clone());
         }
 

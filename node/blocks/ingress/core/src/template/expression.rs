@@ -1,4 +1,5 @@
-//! Functions that need a compiled expression: a regular expression, a JSONPath or an XPath.
+//! The functions of message templates that need a compiled expression: a regular expression, a
+//! JSONPath or an XPath.
 //!
 //! If the template itself has the expression, it is compiled when the proxy is deployed. Otherwise,
 //! each request compiles it.
@@ -50,7 +51,7 @@ impl ExpressionKind {
         match self {
             Self::Replace { .. } => argument == 1,
             Self::RandomText | Self::JsonPath => argument == 0,
-            // The others are namespaces and the type of the result.
+            // Argument 1 is the document. Those after it are namespaces and the type of the result.
             Self::XPath => argument != 1,
         }
     }
@@ -111,8 +112,10 @@ impl FunctionExpression {
                 let text = argument(0).unwrap_or_default();
                 let replacement = argument(2).unwrap_or_default();
                 let replacement = java_replacement(replacement, pattern.group_count());
+                // A limit of 0 replaces all matches.
+                let limit = if *all { 0 } else { 1 };
                 pattern
-                    .replace(text, if *all { 0 } else { 1 }, &replacement, &state.budget)
+                    .replace(text, limit, &replacement, &state.budget)
                     .ok()
             }
             Self::RandomText(generator) => {
@@ -146,7 +149,7 @@ impl FunctionExpression {
 fn compile_text_generator(pattern: &str) -> Result<rand_regex::Regex, String> {
     let too_long = || format!("the texts of {pattern:.40} can be too long");
 
-    // This parser limits the product of the repetitions that have a count.
+    // The `regex` crate is used only as a check: it limits the product of counted repetitions.
     regex::Regex::new(pattern).map_err(|error| error.to_string())?;
     let open_repeats = pattern
         .matches(['*', '+'])
@@ -177,7 +180,7 @@ fn java_replacement(text: &str, groups: usize) -> String {
                 Some(letter) => translated.push(letter),
                 None => {}
             },
-            // The name of a group.
+            // `${name}` names a group in both syntaxes.
             '$' if rest.as_str().starts_with('{') => translated.push('$'),
             '$' => {
                 let mut group = None;

@@ -1,4 +1,7 @@
-//! The functions of templates.
+//! The built-in functions of Apigee's message templates, such as `{sha256Hex(x)}`.
+//!
+//! Arguments may come from a client, so each call is first charged to the request's budget of CPU
+//! work and memory.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -124,7 +127,8 @@ impl TemplateFunction {
                         .matches(|letter| letter < ' ' || "\"'&<>\\".contains(letter))
                         .count()
             }
-            // Each letter of a pattern can be a field.
+            // Each letter of a time pattern can expand to a whole field, so it is charged
+            // generously.
             Self::Time { .. } => 128 * text.len(),
             Self::Hash { .. }
             | Self::Hmac(_)
@@ -142,7 +146,7 @@ impl TemplateFunction {
         let bytes = arguments.map(weight).sum::<usize>() as u64;
         ResultMeter::check_size(bytes, budget)?;
         budget.spend(2 * bytes)?;
-        // A string doubles its capacity while it grows.
+        // Reserve twice the size, because a string doubles its capacity while it grows.
         budget.hold(2 * bytes)
     }
 

@@ -1,4 +1,4 @@
-//! Formats times with the patterns of Java's `SimpleDateFormat`, such as
+//! Formats times for Apigee bundles, which use the patterns of Java's `SimpleDateFormat`, such as
 //! `yyyy-MM-dd'T'HH:mm:ss.SSSZ`.
 
 use chrono::{DateTime, Datelike, Timelike, Utc};
@@ -12,8 +12,14 @@ pub fn format(pattern: &str, milliseconds: i64) -> Option<String> {
     let mut letters = pattern.chars().peekable();
     while let Some(letter) = letters.next() {
         match letter {
-            '\'' if letters.next_if_eq(&'\'').is_some() => text.push('\''),
-            '\'' => text.extend(letters.by_ref().take_while(|letter| *letter != '\'')),
+            '\'' => {
+                if letters.next_if_eq(&'\'').is_some() {
+                    // Two quotes stand for one.
+                    text.push('\'');
+                } else {
+                    text.extend(letters.by_ref().take_while(|letter| *letter != '\''));
+                }
+            }
             letter if letter.is_ascii_alphabetic() => {
                 let mut count = 1;
                 while letters.next_if_eq(&letter).is_some() {
@@ -49,7 +55,10 @@ fn format_field(letter: char, count: usize, time: DateTime<Utc>) -> Option<Strin
         'H' => number(time.hour()),
         'k' => number(if time.hour() == 0 { 24 } else { time.hour() }),
         'K' => number(time.hour() % 12),
-        'h' => number(time.hour12().1),
+        'h' => {
+            let (_is_pm, hour) = time.hour12();
+            number(hour)
+        }
         'm' => number(time.minute()),
         's' => number(time.second()),
         'S' => number(time.timestamp_subsec_millis()),

@@ -1,4 +1,7 @@
-//! Splits a template into literal text, variables and function calls.
+//! Splits a message template into literal text, variables and function calls.
+//!
+//! Parsing never fails. Templates often hold JSON, so a brace that does not begin a valid
+//! expression stays literal text.
 
 use super::expression::FunctionExpression;
 use super::functions::TemplateFunction;
@@ -255,11 +258,13 @@ impl TemplateParser<'_> {
 
     /// Parses a template whose variables have custom delimiters, such as `@name#`.
     fn parse_delimited(&mut self, text: &str, prefix: &str, suffix: &str) {
+        if prefix.is_empty() || suffix.is_empty() {
+            self.pending_text.push_str(text);
+            return;
+        }
+
         let mut rest = text;
-        while let Some(index) = rest
-            .find(prefix)
-            .filter(|_| !prefix.is_empty() && !suffix.is_empty())
-        {
+        while let Some(index) = rest.find(prefix) {
             let after = &rest[index + prefix.len()..];
             self.pending_text.push_str(&rest[..index]);
 

@@ -25,14 +25,17 @@ impl CacheStore for TestIngress {
         _: Duration,
     ) -> Result<Option<EncodedCacheValue>, CacheError> {
         let cache = self.shared_cache.lock();
-        cache
-            .failure
-            .map_or_else(|| Ok(cache.values.get(id).cloned()), Err)
+        if let Some(error) = cache.failure {
+            return Err(error);
+        }
+        Ok(cache.values.get(id).cloned())
     }
 
     async fn populate(&self, write: CacheWrite) -> Result<(), CacheError> {
         let mut cache = self.shared_cache.lock();
-        cache.failure.map_or(Ok(()), Err)?;
+        if let Some(error) = cache.failure {
+            return Err(error);
+        }
         cache.last_time_to_live = write.time_to_live;
         cache.values.insert(write.id, write.row.value);
         Ok(())
@@ -40,7 +43,9 @@ impl CacheStore for TestIngress {
 
     async fn invalidate(&self, removal: CacheRemoval) -> Result<(), CacheError> {
         let mut cache = self.shared_cache.lock();
-        cache.failure.map_or(Ok(()), Err)?;
+        if let Some(error) = cache.failure {
+            return Err(error);
+        }
         cache.values.retain(|id, _| !removal.covers(id));
         self.cache
             .lock()

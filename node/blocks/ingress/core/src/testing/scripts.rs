@@ -1,5 +1,5 @@
-//! Runs scripts on the thread of the test. Each step has a realm of its own, and each call
-//! completes immediately.
+//! Runs scripts on the thread of the test. Each step has a realm (a JavaScript engine instance) of
+//! its own, and each call completes immediately.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

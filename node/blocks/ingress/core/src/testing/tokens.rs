@@ -39,10 +39,11 @@ impl TokenStore for TestIngress {
             return Err(TokenStoreUnavailable);
         }
 
+        let competing_writes = if tokens.is_contested { 1 } else { 0 };
         let revision = tokens
             .values
             .get(&write.key)
-            .map(|stored| stored.revision + u64::from(tokens.is_contested));
+            .map(|stored| stored.revision + competing_writes);
         if revision == write.replaces {
             tokens.values.insert(
                 write.key,

@@ -1,4 +1,5 @@
-//! The compute pool of tests: all work stays on the caller's thread, and memory has no limit.
+//! A stand-in for the pool of threads to which a node moves costly flows. In tests, all work stays
+//! on the caller's thread, and memory has no limit.
 
 use std::sync::Arc;
 use std::task::Poll;

@@ -1,4 +1,7 @@
 //! Records the variables that a request reads and writes for its trace, and masks secrets.
+//!
+//! A variable counts as secret by its name. Its value is then remembered, so that it can also be
+//! masked where a step has copied it into other variables.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -11,9 +14,10 @@ use crate::message::{HttpMessage, MessageKind, pairs};
 pub const MASK: &str = "*****";
 /// The minimum length of a secret that is also masked inside other values.
 const MIN_SECRET_BYTES: usize = 4;
-/// The maximum number of accesses that a step records, and their maximum size in bytes. A script
-/// may access variables in a loop.
-const MAX_RECENT: (usize, usize) = (1_000, 16 << 20);
+/// The maximum number of accesses that a step records. A script may access variables in a loop.
+const MAX_RECENT_ACCESSES: usize = 1_000;
+/// The maximum total size of the accesses that a step records.
+const MAX_RECENT_BYTES: usize = 16 << 20;
 
 /// A variable that a policy has read or written, for traces.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,22 +55,22 @@ impl RecordedAccesses {
                 return value;
             }
 
-            // `tokenAnswer.status.code` is hidden, but its value must not be masked in other
-            // variables.
+            // Only the last part of the name counts here: `tokenAnswer.status.code` is hidden, but
+            // its value must not be masked in other variables.
             if is_secret(name.rsplit('.').next().unwrap_or(name)) || is_private(name) {
                 self.remember_secret(&value);
             }
-            credentials
-                .iter()
-                .for_each(|secret| self.remember_secret(secret));
+            for secret in &credentials {
+                self.remember_secret(secret);
+            }
             MASK.to_owned()
         });
 
         let bytes = |access: &VariableAccess| {
             access.name.len() + access.value.as_ref().map_or(0, String::len)
         };
-        if self.recent.len() < MAX_RECENT.0
-            && self.recent.iter().map(bytes).sum::<usize>() < MAX_RECENT.1
+        if self.recent.len() < MAX_RECENT_ACCESSES
+            && self.recent.iter().map(bytes).sum::<usize>() < MAX_RECENT_BYTES
         {
             self.recent.push(VariableAccess {
                 name: name.to_owned(),
@@ -76,8 +80,8 @@ impl RecordedAccesses {
         }
     }
 
-    /// Records a new message. Policies may read its body or its query as a whole, with the secrets
-    /// in them.
+    /// Records a new message, and remembers the secrets in its headers and parameters, because
+    /// policies may later read its body or its query as a whole.
     pub fn add_message(&mut self, name: &str, message: &HttpMessage) {
         for (_, value) in message
             .headers
@@ -86,9 +90,9 @@ impl RecordedAccesses {
         {
             let value = String::from_utf8_lossy(value.as_bytes());
             self.remember_secret(&value);
-            extract_credentials(&value)
-                .iter()
-                .for_each(|secret| self.remember_secret(secret));
+            for secret in &extract_credentials(&value) {
+                self.remember_secret(secret);
+            }
         }
 
         let form = message.form().unwrap_or_default();
@@ -114,7 +118,7 @@ impl RecordedAccesses {
 
     /// Remembers a secret, with its URL and JSON encodings, so that it is masked everywhere.
     pub fn remember_secret(&mut self, secret: &str) {
-        // A short one would also match other texts.
+        // Masking a short or common value would also garble unrelated text.
         if secret.len() < MIN_SECRET_BYTES || secret == "true" || secret == "false" {
             return;
         }
@@ -143,15 +147,15 @@ impl RecordedAccesses {
     }
 }
 
-/// Returns the strings by which these secrets can be recognized. A `Get` of a map can also read one
-/// part of a list.
+/// Returns the strings by which these secrets can be recognized. The parts of a comma-separated
+/// list count too, because the `Get` of a key value map can read them singly.
 pub fn spellings<'a>(secrets: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut recorder = RecordedAccesses::default();
     for secret in secrets {
         recorder.remember_secret(secret);
-        secret
-            .split(',')
-            .for_each(|part| recorder.remember_secret(part.trim()));
+        for part in secret.split(',') {
+            recorder.remember_secret(part.trim());
+        }
     }
     recorder.secrets()
 }

@@ -1,4 +1,7 @@
-//! The built-in variables that describe the client, the proxy, the target and the time.
+//! Apigee's built-in flow variables, which describe the client, the proxy, the target and the time.
+//!
+//! They are not stored. The flow records *facts* about its request, and a reader function computes
+//! a variable from them only when a step reads it.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -162,16 +165,21 @@ fn time(clock: &dyn FlowClock) -> DateTime<Utc> {
 /// Formats a timestamp as a date. Returns `None` for 0, which means that the event has not
 /// happened.
 fn format_date(milliseconds: i64) -> Option<FlowValue> {
-    let time = DateTime::from_timestamp_millis(milliseconds).filter(|_| milliseconds > 0)?;
+    if milliseconds <= 0 {
+        return None;
+    }
+    let time = DateTime::from_timestamp_millis(milliseconds)?;
     Some(time.format("%a, %d %b %Y %H:%M:%S UTC").to_string().into())
 }
 
+/// Returns one component of the current time, such as the hour.
 fn part(clock: &dyn FlowClock, part: impl FnOnce(DateTime<Utc>) -> u32) -> Option<FlowValue> {
     Some(FlowValue::Integer(part(time(clock)).into()))
 }
 
 /// A random UUID (version 4).
 pub(crate) fn uuid(clock: &dyn FlowClock) -> String {
+    // Overwrite the bits that hold the version (4) and the variant (binary 10).
     let bits = (clock.random() & !(0xf << 76) & !(0x3 << 62)) | (0x4 << 76) | (0x2 << 62);
     let hex = format!("{bits:032x}");
     [
@@ -205,7 +213,7 @@ fn client_reader(name: &str) -> Option<ContextReader> {
         "proxy.pathsuffix" => |facts, _| text(&facts.path_suffix),
         "proxy.name" => |facts, _| text(&facts.proxy.endpoint),
         "proxy.url" => |facts, _| Some(client_url(facts).into()),
-        // The vendor leaves the port of the target out.
+        // Apigee leaves the port of the target out.
         "request.url" => |facts, _| match &facts.target {
             Some(TargetFacts {
                 scheme,
@@ -234,9 +242,13 @@ fn client_reader(name: &str) -> Option<ContextReader> {
         "client.received.start.timestamp" | "client.received.end.timestamp" => {
             |facts, _| Some(facts.received_at.into())
         }
-        "client.sent.start.timestamp" | "client.sent.end.timestamp" => {
-            |facts, _| Some(facts.sent_at.into()).filter(|_| facts.sent_at > 0)
-        }
+        "client.sent.start.timestamp" | "client.sent.end.timestamp" => |facts, _| {
+            if facts.sent_at > 0 {
+                Some(facts.sent_at.into())
+            } else {
+                None
+            }
+        },
         "apiproxy.name" => |facts, _| text(&facts.proxy.proxy),
         "apiproxy.revision" => |facts, _| Some(i64::from(facts.proxy.revision).into()),
         "organization.name" => |facts, _| text(&facts.proxy.organization),
@@ -251,8 +263,8 @@ fn client_reader(name: &str) -> Option<ContextReader> {
 
 fn target_reader(name: &str) -> Option<ContextReader> {
     Some(match name {
-        // For routes without a bundle. The actor is read from the path in the same way as when it
-        // is called.
+        // The `ingress.*` variables are for routes without a bundle. The actor is read from the
+        // path in the same way as when it is called.
         "ingress.client" => |facts, _| {
             facts
                 .client
@@ -272,10 +284,15 @@ fn target_reader(name: &str) -> Option<ContextReader> {
         "target.name" => |facts, _| facts.target.as_ref().and_then(|target| text(&target.name)),
         "target.url" => |facts, _| facts.target.as_ref().and_then(|target| text(&target.url)),
         "target.host" => |facts, _| facts.target.as_ref().and_then(|target| text(&target.host)),
-        // Only the connection knows the address of a name.
+        // A host name is resolved only when the connection opens, so this is set only if the host
+        // is an address.
         "target.ip" => |facts, _| {
             let host = &facts.target.as_ref()?.host;
-            text(host).filter(|_| host.parse::<IpAddr>().is_ok())
+            if host.parse::<IpAddr>().is_ok() {
+                text(host)
+            } else {
+                None
+            }
         },
         "target.port" => |facts, _| {
             facts

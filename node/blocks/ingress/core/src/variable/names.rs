@@ -1,4 +1,9 @@
-//! The variables that a proxy uses. Each has a number, so a request needs no look-up by name.
+//! The table of the flow variables that a proxy uses, built while it is compiled. Each name gets a
+//! number, so a request needs no look-up by name.
+//!
+//! The table also records how the variables are used. From that, the node knows which bodies it
+//! must buffer, which values an access check may depend on, and whether the flow is too costly for
+//! the async worker threads.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -192,6 +197,7 @@ impl Default for VariableNames {
             sources: VariableSources::default(),
         };
 
+        // The order gives these the ids of the constants in `VariableId`.
         for name in ["request", "response", "error", "message"] {
             names.output(name);
         }
@@ -217,7 +223,7 @@ impl VariableNames {
         self.id(name)
     }
 
-    /// The variables of the vendor that a step reads and that never have a value, each with a file
+    /// The Apigee variables that a step reads and that never have a value, each with a file
     /// that reads it.
     pub(crate) fn never_set(&self) -> impl Iterator<Item = (&str, &str)> {
         self.sources.readers().filter(|(name, _)| {
@@ -237,7 +243,7 @@ impl VariableNames {
         let id = self.id_for(name, VariableUse::Checked);
 
         if matches!(self.entry(id).part, Some((_, MessagePart::Verb))) {
-            // A form can name a different verb.
+            // A form parameter can override the verb on some servers, so the form must be read too.
             self.read_form(VariableId::REQUEST);
         } else if self.entry(id).context.is_none()
             && !name.starts_with("fault.")
@@ -264,12 +270,10 @@ impl VariableNames {
         entry.strongest_use = entry.strongest_use.max(usage);
 
         // Do this for known names too: in another flow, `message` may refer to a different message.
-        let body_part = self
-            .entry(id)
-            .part
-            .as_ref()
-            .filter(|(_, part)| part.needs_body());
-        if let Some(message) = body_part.map(|(message, _)| *message) {
+        if let Some((message, part)) = &self.entry(id).part
+            && part.needs_body()
+        {
+            let message = *message;
             self.read_body(message);
         }
         id

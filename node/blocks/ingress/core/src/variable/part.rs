@@ -1,5 +1,5 @@
-//! The parts of a message that variables name, as in `request.header.accept` or
-//! `answer.status.code`.
+//! Reads and writes the parts of an HTTP message that flow variables name, as in
+//! `request.header.accept` or `answer.status.code`.
 
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE};
@@ -55,11 +55,8 @@ impl MessagePart {
     /// Splits the name of a variable into the name of a message and its part. Returns `None` if it
     /// names no part.
     pub(crate) fn split(name: &str) -> Option<(&str, Self)> {
-        let dots = name
-            .char_indices()
-            .filter(|(index, letter)| *letter == '.' && *index > 0);
-        dots.into_iter()
-            .find_map(|(dot, _)| Some((&name[..dot], Self::parse(&name[dot + 1..])?)))
+        let mut dots = name.match_indices('.').filter(|(index, _)| *index > 0);
+        dots.find_map(|(dot, _)| Some((&name[..dot], Self::parse(&name[dot + 1..])?)))
     }
 
     fn parse(rest: &str) -> Option<Self> {
@@ -150,17 +147,21 @@ fn split_pick(name: &str) -> (&str, ValuePick) {
 }
 
 fn pick_values(mut values: impl Iterator<Item = String>, pick: ValuePick) -> Option<FlowValue> {
-    let list = |values: Vec<String>| FlowValue::Text(format!("[{}]", values.join(", ")));
+    let join = |values: Vec<String>, separator: &str| {
+        if values.is_empty() {
+            None
+        } else {
+            Some(values.join(separator))
+        }
+    };
     match pick {
         ValuePick::First => values.next().map(FlowValue::Text),
         ValuePick::Nth(nth) => values.nth(nth - 1).map(FlowValue::Text),
-        ValuePick::All => Some(values.collect::<Vec<_>>())
-            .filter(|values| !values.is_empty())
-            .map(list),
+        ValuePick::All => {
+            join(values.collect(), ", ").map(|list| FlowValue::Text(format!("[{list}]")))
+        }
         ValuePick::Count => Some(FlowValue::Integer(values.count() as i64)),
-        ValuePick::Joined => Some(values.collect::<Vec<_>>())
-            .filter(|values| !values.is_empty())
-            .map(|all| FlowValue::Text(all.join(","))),
+        ValuePick::Joined => join(values.collect(), ",").map(FlowValue::Text),
     }
 }
 
@@ -188,8 +189,9 @@ impl HttpMessage {
                 self.bytes()
                     .map(|bytes| FlowValue::Text(engine.encode(bytes)))
             }
-            MessagePart::Verb => non_empty_text(&self.verb).filter(|_| is_request),
-            MessagePart::Path => non_empty_text(&self.path).filter(|_| is_request),
+            MessagePart::Verb | MessagePart::Path if !is_request => None,
+            MessagePart::Verb => non_empty_text(&self.verb),
+            MessagePart::Path => non_empty_text(&self.path),
             MessagePart::Version => non_empty_text(&self.version),
             MessagePart::Uri if self.query.is_empty() => non_empty_text(&self.path),
             MessagePart::Uri => Some(FlowValue::Text(format!("{}?{}", self.path, self.query))),
@@ -211,7 +213,8 @@ impl HttpMessage {
             MessagePart::FormCount => {
                 Some(FlowValue::Integer(pairs::pairs(self.form()?).count() as i64))
             }
-            // The node removes this header from responses, because policies may change the body.
+            // The node removes this header from responses, because policies may change the body. So
+            // its value is computed here.
             MessagePart::Header(name, pick) if *name == CONTENT_LENGTH && !is_request => {
                 let length = match &self.content {
                     MessageContent::Whole(bytes) => Some(bytes.len().to_string()),
@@ -230,10 +233,9 @@ impl HttpMessage {
                 self.headers.keys().map(ToString::to_string),
             )),
             MessagePart::HeaderCount => Some(FlowValue::Integer(self.headers.keys_len() as i64)),
-            MessagePart::Status => {
-                (!is_request).then(|| FlowValue::Integer(self.status.as_u16().into()))
-            }
-            MessagePart::Reason => non_empty_text(self.reason_phrase()).filter(|_| !is_request),
+            MessagePart::Status | MessagePart::Reason if is_request => None,
+            MessagePart::Status => Some(FlowValue::Integer(self.status.as_u16().into())),
+            MessagePart::Reason => non_empty_text(self.reason_phrase()),
         }
     }
 

@@ -1,7 +1,8 @@
-//! Finds the vendor's variables that a proxy reads but that nothing sets here.
+//! Finds the Apigee variables that a proxy reads but that nothing sets here, so that a deployment
+//! can report them. Otherwise a migrated bundle would silently see no value.
 //!
-//! A name counts as the vendor's if its first segment does, which also covers variables that the
-//! vendor adds later. Other names belong to the author, who may leave them unset on purpose.
+//! A name counts as Apigee's if its first segment does, which also covers variables that Apigee
+//! adds later. Other names belong to the author, who may leave them unset on purpose.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +14,12 @@ const POLICY_ROOTS: &str = "acl apigee assertcondition assignmessage basicauthen
                             oauthv2authcode oauthv2client oauthv2refreshtoken populatecache \
                             raisefault ratelimit regularexpressionprotection responsecache \
                             servicecallout verifyapikey xmlattack xmltojson";
-/// The other first segments in the vendor's references.
+/// The other first segments in Apigee's references.
 const OTHER_ROOTS: &str = "apiproxy appgroup application client company current environment \
                            error fault graphql is jws loadbalancing message mint organization \
                            proxy publishmessage request response route router system target tls \
                            variable virtualhost";
-/// The vendor's facts about clients and tokens that the node does not keep. They must be listed,
+/// Apigee's facts about clients and tokens that the node does not keep. They must be listed,
 /// because custom attributes can have any name.
 const MISSING_FACTS: [&str; 8] = [
     "app.accessType",
@@ -31,13 +32,13 @@ const MISSING_FACTS: [&str; 8] = [
     "revoke_reason",
 ];
 const MISSING_FAMILIES: [&str; 3] = [".appgroup.", ".company.", ".developer.llmQuota."];
-/// An upper bound on the length of the vendor's variable names.
+/// An upper bound on the length of Apigee's variable names.
 const MAX_NAME_BYTES: usize = 512;
 
 /// What the steps of a proxy read and write, by name.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct VariableSources {
-    /// The variables of the vendor that are read, each with the first file that does so.
+    /// The Apigee variables that are read, each with the first file that does so.
     readers: BTreeMap<String, String>,
     /// The variables that were read since the last [`locate`](Self::locate).
     recent: Vec<String>,
@@ -82,7 +83,7 @@ impl VariableSources {
         self.written.contains(name) || (may_be_written && !is_missing_fact(name))
     }
 
-    /// The variables of the vendor that are read, each with a file.
+    /// The Apigee variables that are read, each with a file.
     pub(crate) fn readers(&self) -> impl Iterator<Item = (&str, &str)> {
         self.readers
             .iter()

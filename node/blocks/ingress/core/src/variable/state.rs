@@ -1,4 +1,8 @@
-//! The variables of one request.
+//! The values of the flow variables in one request, through which all policies and conditions
+//! communicate.
+//!
+//! The state also carries the request's budget of CPU work and memory, and moves a costly flow from
+//! the async workers to the compute pool, so that it cannot delay other requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -79,10 +83,12 @@ impl FlowState {
         if size > INLINE_BYTES || self.names.is_costly || self.budget.steps_spent() > INLINE_STEPS {
             self.budget.offload().await?;
         }
-        self.budget.check().map(|()| size)
+        self.budget.check()?;
+        Ok(size)
     }
 
-    /// Counts as body memory what the variables have gained since they had `before` bytes.
+    /// Reserves memory from the budget for what the variables have gained since they had `before`
+    /// bytes. Small growth is not counted.
     pub fn hold_growth(&mut self, before: usize) -> Result<(), OverBudget> {
         let growth = self.size().saturating_sub(before);
         if growth > INLINE_BYTES {
@@ -123,7 +129,7 @@ impl FlowState {
         self.current_message = message;
     }
 
-    /// The vendor's name for the endpoint and the direction whose steps run.
+    /// Apigee's name for the endpoint and the direction whose steps run.
     pub fn phase(&self) -> &'static str {
         match (
             self.facts.is_at_target,
@@ -149,13 +155,7 @@ impl FlowState {
     /// The value of a variable. The value of a message is its body.
     pub fn read(&self, id: VariableId) -> Option<FlowValue> {
         let value = self.read_untraced(id);
-        if let Some(accesses) = &self.accesses {
-            accesses.lock().add(
-                self.names.name(id),
-                value.as_ref().map(FlowValue::to_text),
-                false,
-            );
-        }
+        self.trace_read(self.names.name(id), value.as_ref());
         value
     }
 
@@ -188,11 +188,7 @@ impl FlowState {
             .or_else(|| self.unlisted.get(name).cloned())
             .or_else(|| context::reader(name)?(&self.facts, &*self.clock));
 
-        if let Some(accesses) = &self.accesses {
-            accesses
-                .lock()
-                .add(name, value.as_ref().map(FlowValue::to_text), false);
-        }
+        self.trace_read(name, value.as_ref());
         value
     }
 
@@ -211,11 +207,7 @@ impl FlowState {
             return self.write(id, value);
         }
 
-        if let Some(accesses) = &self.accesses {
-            accesses
-                .lock()
-                .add(name, value.as_ref().map(FlowValue::to_text), true);
-        }
+        self.trace_write(name, value.as_ref());
 
         if let Some((message, part)) = MessagePart::split(name)
             && let Some(id) = self.names.find(message)
@@ -246,7 +238,7 @@ impl FlowState {
     /// Sets a variable, if a step of the proxy may read it.
     pub fn set_named(&mut self, name: &str, value: impl Into<FlowValue>) {
         if self.names.computes_names || self.names.find(name).is_some() {
-            // Only a header can refuse a value.
+            // The error is ignored, because only a header can refuse a value.
             let _ = self.write_named(name, Some(value.into()));
         }
     }
@@ -279,13 +271,7 @@ impl FlowState {
     ///
     /// The variable is a header, and the text is not valid in a header.
     pub fn write(&mut self, id: VariableId, value: Option<FlowValue>) -> Result<(), InvalidHeader> {
-        if let Some(accesses) = &self.accesses {
-            accesses.lock().add(
-                self.names.name(id),
-                value.as_ref().map(FlowValue::to_text),
-                true,
-            );
-        }
+        self.trace_write(self.names.name(id), value.as_ref());
 
         let id = self.resolve(id);
         let names = self.names.clone();
@@ -308,7 +294,7 @@ impl FlowState {
 
     /// Sets a variable that is not a part of a message, which cannot fail.
     pub fn set(&mut self, id: VariableId, value: impl Into<FlowValue>) {
-        // Only a header can refuse a value.
+        // The error is ignored, because only a header can refuse a value.
         let _ = self.write(id, Some(value.into()));
     }
 
@@ -385,10 +371,29 @@ impl FlowState {
         self.values[id.index()] = None;
     }
 
+    fn trace_read(&self, name: &str, value: Option<&FlowValue>) {
+        if let Some(accesses) = &self.accesses {
+            let is_write = false;
+            accesses
+                .lock()
+                .add(name, value.map(FlowValue::to_text), is_write);
+        }
+    }
+
+    fn trace_write(&self, name: &str, value: Option<&FlowValue>) {
+        if let Some(accesses) = &self.accesses {
+            let is_write = true;
+            accesses
+                .lock()
+                .add(name, value.map(FlowValue::to_text), is_write);
+        }
+    }
+
     /// Adds an entry to the trace that is not a variable.
     pub fn record_in_trace(&self, name: &str, text: impl FnOnce() -> String) {
         if let Some(accesses) = &self.accesses {
-            accesses.lock().add(name, Some(text()), true);
+            let is_write = true;
+            accesses.lock().add(name, Some(text()), is_write);
         }
     }
 

@@ -1,5 +1,8 @@
-//! The cache at the owner of its partition: handles the requests of all nodes, and queues their
-//! changes.
+//! The shared cache of API proxies, at the owner of its partition.
+//!
+//! All nodes send their changes here, and one writer applies them, so that it can enforce the size
+//! budgets. The owner also lists recent removals, by which nodes invalidate the responses in their
+//! own memory.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The latest removals, for the nodes that keep responses in their memory.
+//! The latest removals from the shared cache of API proxies. Nodes poll them from the cache's owner
+//! to invalidate the responses in their own memory.
 //!
 //! The list is not stored. What it does not know, from before its epoch or beyond its limit, it
 //! reports as a removal of everything. It reports ages, so the clocks of the nodes need not agree.
@@ -27,7 +28,9 @@ impl RecentRemovals {
         self.0.push_back((removal, now));
         if self.0.len() > MAX_REMOVALS {
             self.0.pop_front();
-            self.0[0].0 = EVERYTHING;
+            // The dropped removal is now unknown, so the oldest entry must cover it.
+            let (oldest, _) = &mut self.0[0];
+            *oldest = EVERYTHING;
         }
     }
 

@@ -1,10 +1,11 @@
-//! Commits the changes of the cache in their order. Changes that come during a commit share the
-//! next one.
+//! Commits the changes to the shared cache of API proxies, in their order. Changes that arrive
+//! during a commit share the next one.
 //!
-//! There is one writer for a bucket, so its ledger needs no lock and no row. The ledger is counted
-//! from the store when it is first needed, and again after a commit has failed. A restore or an
-//! import bypasses it, so an old ledger is also counted again after it has refused an entry. All
-//! changes wait for a count.
+//! A *ledger* tracks how much of its size budget each proxy uses in a bucket (the cache of one
+//! environment). A bucket has one writer, so its ledger needs no lock and is not stored. It is
+//! rebuilt from the store when it is first needed, and after a commit has failed. A restore or an
+//! import bypasses it, so an old ledger is also rebuilt after it has refused an entry. All changes
+//! wait for a rebuild.
 //!
 //! Only budgets depend on the ledger: a purge reads the store.
 
@@ -25,8 +26,8 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 /// How long the refusals of a ledger are trusted.
 const RECOUNT_AFTER: Duration = Duration::from_secs(600);
-/// The delay after a failure. Without it, a store that refuses all writes would be counted all the
-/// time.
+/// The delay after a failure. Without it, a store that refuses all writes would be scanned for a
+/// new ledger all the time.
 const FAILURE_BACKOFF: Duration = Duration::from_millis(500);
 /// How many rows are read at a time.
 const PAGE_ROWS: usize = 1_000;
@@ -74,7 +75,8 @@ impl CacheWriter {
                 let batch = waiting
                     .extract_if(.., |queued| queued.bucket == bucket)
                     .collect();
-                // Boxed, because most partitions never have a change.
+                // Boxed, because most partitions never have a change, and should not pay for the
+                // size of this future.
                 Box::pin(self.apply_and_respond(&bucket, batch)).await;
             }
         }
@@ -112,9 +114,10 @@ impl CacheWriter {
         let mut outcomes = vec![Ok(()); batch.len()];
         for (queued, outcome) in batch.iter().zip(&mut outcomes) {
             match &queued.change {
-                CacheChange::Write(write) => {
-                    *outcome = upsert(&mut ledger, write).map(|op| ops.push(op))
-                }
+                CacheChange::Write(write) => match upsert(&mut ledger, write) {
+                    Ok(op) => ops.push(op),
+                    Err(error) => *outcome = Err(error),
+                },
                 CacheChange::Remove(CacheRemoval::Entry(id)) => ops.push(delete(&mut ledger, id)),
                 CacheChange::Remove(CacheRemoval::WithChildren(parent)) => {
                     ops.push(delete(&mut ledger, parent));
@@ -144,11 +147,10 @@ impl CacheWriter {
             };
 
             after = last.clone();
-            for (id, charge) in page
-                .into_iter()
-                .filter_map(|(id, charge)| Some((id, charge?)))
-            {
-                ledger.record(id, charge);
+            for (id, charge) in page {
+                if let Some(charge) = charge {
+                    ledger.record(id, charge);
+                }
             }
         }
     }
@@ -180,12 +182,15 @@ impl CacheWriter {
         parent: CacheEntryId,
         after: CacheEntryId,
     ) -> Result<Vec<(CacheEntryId, Option<CacheCharge>)>, Error> {
-        let after = (bucket.clone(), after.0);
+        let CacheEntryId(prefix) = parent;
+        let CacheEntryId(after_key) = after;
+        let cursor = (bucket.clone(), after_key);
         let page = self.epoch.read(move |reader| {
-            let rows = reader.scan_state(Some(&after.0), Some(&after), PAGE_ROWS, clock::wall())?;
+            let (bucket, _) = &cursor;
+            let rows = reader.scan_state(Some(bucket), Some(&cursor), PAGE_ROWS, clock::wall())?;
             let entries = rows
                 .into_iter()
-                .take_while(|row| row.key.starts_with(&parent.0))
+                .take_while(|row| row.key.starts_with(&prefix))
                 .map(|row| {
                     let expires_at = row.value.expires_at.map_or(i64::MAX, millis);
                     (

@@ -1,4 +1,5 @@
-//! A request to the management API, and the error with which it is refused.
+//! A request to the ingress's Apigee-compatible management API, and the error with which it is
+//! refused.
 
 use bytes::Bytes;
 use callboard_http::body::Body;
@@ -17,7 +18,7 @@ pub(super) fn refuse(status: StatusCode, reason: impl Into<String>) -> Managemen
 }
 
 impl ManagementError {
-    /// The error as JSON, in the shape of the vendor's API.
+    /// The error as JSON, in the shape of Apigee's API.
     pub fn into_response(self) -> Response<Body> {
         let Self(status, message) = self;
         let mut response = error::json(

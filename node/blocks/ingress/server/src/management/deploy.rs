@@ -1,4 +1,8 @@
-//! Deploys and undeploys revisions, and lists what is deployed.
+//! The part of the Apigee-compatible management API that deploys and undeploys revisions of
+//! bundles, and lists what is deployed.
+//!
+//! A revision is compiled before its deployment is stored, so that the caller gets its errors and
+//! no node gets a broken proxy.
 
 use bytes::Bytes;
 use callboard_base::blocking::spawn_blocking;
@@ -50,7 +54,7 @@ impl ManagementApi<'_> {
                 let served = self.deployments.served();
                 served.deployed.iter().any(is_this_revision)
             });
-            // The deployment is in the log, so it will be served, even if this takes longer.
+            // The deployment is in the Raft log, so it will be served, even if this takes longer.
             let _ = tokio::time::timeout(SERVE_TIMEOUT, until_served).await;
 
             let served = self.deployments.served();

@@ -1,8 +1,8 @@
 //! Serves the management API for products, developers, apps, target servers, flow hooks and key
 //! value maps.
 //!
-//! A change reads the organization, changes a copy, and stores it only if no other change was
-//! stored in the meantime.
+//! Together these are the *organization*, which the registry stores as one document. A change reads
+//! it, changes a copy, and stores it only if no other change was stored in the meantime.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +58,7 @@ pub(crate) async fn handle(
         let mut changes = api.deployments.changes();
         let until_served = changes
             .wait_for(|_| api.deployments.served().organization.content.revision >= revision);
-        // The change is in the log, so it will be served, even if this takes longer.
+        // The change is in the Raft log, so it will be served, even if this takes longer.
         let _ = tokio::time::timeout(SERVE_TIMEOUT, until_served).await;
     }
 
@@ -86,8 +86,10 @@ async fn attempt(
     let environment =
         environment.ok_or_else(|| unavailable("this node cannot read the environment file"))?;
 
+    // The environment file alone, without what this API has added.
     let file = environment.with_managed(&Organization::default());
     let mut written = WrittenEntries::new();
+    // A request about a key value map also sees the entries that flows have written to it.
     let map = to_organization_call(call, &file, &written).target_map();
     if let Some((environment_name, key)) = &map {
         written = api
@@ -102,6 +104,7 @@ async fn attempt(
     let response =
         response.map_err(|OrganizationError(status, reason)| ManagementError(status, reason))?;
     if *call.verb == Method::GET {
+        // A read has no revision to wait for.
         return Ok(Some((response, 0)));
     }
 
@@ -131,15 +134,12 @@ async fn attempt(
     // Remove the values that flows have written for the replaced keys.
     if let Some((environment_name, map)) = &map {
         for key in &response.replaced {
+            let entry = ScopedKey {
+                key: key.clone(),
+                ..map.clone()
+            };
             api.maps
-                .write(
-                    environment_name,
-                    ScopedKey {
-                        key: key.clone(),
-                        ..map.clone()
-                    },
-                    None,
-                )
+                .write(environment_name, entry, None)
                 .await
                 .map_err(unavailable)?;
         }

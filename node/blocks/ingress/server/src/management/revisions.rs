@@ -1,4 +1,5 @@
-//! Imports, exports and describes the revisions of bundles.
+//! The part of the Apigee-compatible management API that imports, exports and describes revisions.
+//! A revision is one uploaded version of a bundle, and is not served until it is deployed.
 
 use bytes::Bytes;
 use callboard_base::blocking::spawn_blocking;
@@ -192,14 +193,12 @@ impl ManagementApi<'_> {
                     "resources": resources,
                 }))
             }
-            ["policies" | "proxies" | "targets"] => Ok(json!(names(path[0]))),
+            [directory @ ("policies" | "proxies" | "targets")] => Ok(json!(names(directory))),
             ["proxies", endpoint] => {
-                let roots = files.documents("proxies").filter_map(|(_, text)| {
+                let mut roots = files.documents("proxies").filter_map(|(_, text)| {
                     XmlElement::parse_bundle_file(&String::from_utf8_lossy(text)).ok()
                 });
-                let endpoint_root = roots
-                    .into_iter()
-                    .find(|root| root.attribute("name") == Some(endpoint));
+                let endpoint_root = roots.find(|root| root.attribute("name") == Some(endpoint));
                 let endpoint_root = endpoint_root.ok_or_else(|| {
                     refuse(
                         StatusCode::NOT_FOUND,

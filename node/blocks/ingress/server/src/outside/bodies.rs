@@ -1,5 +1,5 @@
-//! Reads the bodies that flows need in memory. They count against the node's body memory until
-//! their flow has ended.
+//! Reads the bodies that the flows of API proxies need in memory, and decompresses them. They count
+//! against the node's memory limit for bodies until their flow has ended.
 
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ impl RequestOutside {
 
         // A request can be sent to another server only if the node still has its body.
         if entry.may_repeat() && length.is_some_and(|length| length <= limit) {
-            // The body is not decompressed, because no policy reads it.
+            // Empty headers keep the body from being decompressed, because no policy reads it.
             return self
                 .read_body(body, &mut HeaderMap::new(), limit)
                 .await
@@ -84,7 +84,7 @@ impl RequestOutside {
     ) -> Result<HttpMessage, CallError> {
         let body = match std::mem::take(&mut response.content) {
             MessageContent::Absent => return Ok(response),
-            // The server may have compressed it.
+            // A body that is already whole may still need to be decompressed.
             MessageContent::Whole(bytes) => Body::full(bytes),
             MessageContent::Streamed => self.response_body.lock().take().unwrap_or_default(),
         };

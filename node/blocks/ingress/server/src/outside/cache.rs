@@ -1,4 +1,4 @@
-//! Gives a flow the shared cache of its environment.
+//! Gives the flow of an API proxy the shared cache of its environment.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Passes the lines of `MessageLogging` to the log of the node, or to the queue of a syslog server.
+//! Passes the lines of the `MessageLogging` policy to the log of the node, or to the queue of a
+//! syslog server.
 
 use std::time::Duration;
 
@@ -65,6 +66,8 @@ impl RequestOutside {
                             %error,
                             "a syslog server misses lines"
                         );
+                        // The next line reconnects once the queue is closed, so closing it late
+                        // delays that.
                         tokio::time::sleep(RECONNECT_DELAY).await;
                         lines.close();
                         ingress.syslog.failed.inc_by(lines.len().max(1) as u64);

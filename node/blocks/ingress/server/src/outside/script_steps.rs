@@ -1,4 +1,8 @@
-//! Runs the script steps of a request in a process of the pool, and sends their calls.
+//! Runs the `Javascript` steps of a request in a child process from the pool in `scripts`, and
+//! sends the calls of their `httpClient`.
+//!
+//! A step needs a process and a CPU permit. The request keeps its process (the `ScriptLease`)
+//! between steps only while the JavaScript engine holds objects for later steps.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,17 +31,18 @@ impl ScriptOutside for RequestOutside {
 
         let admission = async {
             let cpu = self.ingress.context.tasks.compute().admit(&compute_share);
+            // An earlier step has kept its process.
             if self.script.lock().is_some() {
                 return Some((cpu.await.ok()?, self.script.lock().take()?));
             }
 
             let permits = self.ingress.scripts.acquire_permits(&compute_share).await?;
-            Some((
-                cpu.await.ok()?,
-                self.ingress
-                    .scripts
-                    .lease(Arc::new(self.without_bodies()), permits)?,
-            ))
+            let cpu = cpu.await.ok()?;
+            let lease = self
+                .ingress
+                .scripts
+                .lease(Arc::new(self.without_bodies()), permits)?;
+            Some((cpu, lease))
         };
         let admitted = tokio::time::timeout(ADMISSION_TIMEOUT, admission).await;
         let (cpu, lease) = admitted.ok().flatten().ok_or(ScriptFailure::Busy)?;

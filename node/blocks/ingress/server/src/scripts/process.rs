@@ -1,5 +1,6 @@
 //! The child process in which scripts run: this binary with the argument [`SUBCOMMAND`], and a
-//! socket as its input.
+//! socket as its input. The node can kill it to stop any script. It holds one *realm* at a time:
+//! the JavaScript engine of one request.
 //!
 //! The kernel kills it when the thread that has started it ends, so it does not outlive a crash of
 //! the node.
@@ -63,10 +64,8 @@ impl ScriptProcess {
 
     /// Returns the current memory use of the process in bytes.
     pub fn memory(&self) -> io::Result<u64> {
-        Ok(FRESH_BYTES
-            + self
-                .child
-                .resident_bytes()?
-                .saturating_sub(self.initial_resident_bytes))
+        let resident_bytes = self.child.resident_bytes()?;
+        let growth = resident_bytes.saturating_sub(self.initial_resident_bytes);
+        Ok(FRESH_BYTES + growth)
     }
 }

@@ -1,5 +1,9 @@
 //! Runs one script step on the thread that supervises its process, and limits its time, CPU, memory
 //! and calls.
+//!
+//! A *step* is one run of a `Javascript` policy, and a *realm* is the JavaScript engine that the
+//! steps of one request share. A script computes only while it holds a *permit* of the node's
+//! compute pool, and gives it up while it waits.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
@@ -166,9 +170,13 @@ struct RunningScript {
 impl RunningScript {
     /// Ends the script if `result` is an error.
     fn ok_or_abort<T>(&self, result: Result<T, ScriptFailure>) -> Option<T> {
-        result
-            .map_err(|failure| self.failure.get_or_init(|| failure))
-            .ok()
+        match result {
+            Ok(value) => Some(value),
+            Err(failure) => {
+                self.failure.get_or_init(|| failure);
+                None
+            }
+        }
     }
 
     /// Checks the limits of the script, and yields its permit at the end of a time slice.
@@ -182,6 +190,7 @@ impl RunningScript {
         }
 
         if now >= self.admitted_at.get() + TIME_SLICE {
+            // Waiting for an event that is already complete just queues again for a permit.
             return self
                 .realm
                 .process
@@ -197,7 +206,8 @@ impl RunningScript {
 
     /// Measures the realm, and then releases its compute permit.
     ///
-    /// The order matters, because the permits bound the memory that is not counted yet.
+    /// Memory that is not measured yet is bounded only by the number of permits, so the measurement
+    /// must come first.
     fn release_cpu(&self) -> Result<(), ScriptFailure> {
         self.realm.count_memory()?;
         drop(self.realm.cpu.take());
@@ -250,10 +260,8 @@ impl ScriptRunner for RunningScript {
         let Some(response) = outside.clone().begin_call(call) else {
             let refusal =
                 CallError::Refused("too many calls to this server are in progress".to_owned());
-            return sender
-                .try_send((number, Err(refusal)))
-                .ok()
-                .map(|()| number);
+            sender.try_send((number, Err(refusal))).ok()?;
+            return Some(number);
         };
 
         let sender = sender.clone();
@@ -281,11 +289,12 @@ impl ScriptRunner for RunningScript {
             return ready;
         }
 
-        self.ok_or_abort(self.wait_for(async {
+        let next = async {
             tokio::time::timeout(max_wait, responses.recv())
                 .await
                 .ok()
                 .flatten()
-        }))?
+        };
+        self.ok_or_abort(self.wait_for(next)).flatten()
     }
 }

@@ -1,8 +1,9 @@
 //! Classifies stored events for one consumer group: whether the group wants an event, and which
-//! other events it must wait for.
+//! other events it must wait for. Events that share a *lane*, because they have the same key or
+//! actor, are delivered one at a time and in order.
 //!
 //! This runs the group's expression for the id of the actor, which can take long. So it is separate
-//! from the window, has no mutable state, and may run on any thread.
+//! from the group's delivery state (`window`), has no mutable state, and may run on any thread.
 
 use callboard_dapr::pubsub::expression::{EVENT_STEPS, EventExpression, EventScope};
 use callboard_dapr::pubsub::received::ReceivedEvent;
@@ -21,8 +22,8 @@ const COMMON_LANE: u64 = 0;
 pub struct EventClassifier {
     /// The topic, under its stored name.
     pub topic: TopicKey,
-    /// The offer that says which events wait for each other. Instances that disagree with it get
-    /// nothing.
+    /// The subscription settings that decide which events wait for each other. Instances that offer
+    /// different ones get no events.
     pub terms: SubscriberOffer,
     /// The compiled `terms.actor_id`. It is `None` if there is none, or if this node cannot compile
     /// it.
@@ -64,9 +65,10 @@ impl EventClassifier {
         })
     }
 
-    /// Classifies the first events, each with [`EVENT_STEPS`] of its own. It ends when they have
-    /// used the steps of `batch_budget`, and before an event for which the node has no memory at the
-    /// moment.
+    /// Classifies the first events, each with a work budget of [`EVENT_STEPS`].
+    ///
+    /// It stops when together they have used up `batch_budget`, and before an event for which the
+    /// node has no memory at the moment.
     pub fn classify(&self, events: &[StoredEvent], batch_budget: &WorkBudget) -> ClassifiedEvents {
         let mut classes = Vec::new();
         for stored in events {
@@ -107,6 +109,7 @@ impl EventClassifier {
             return EventClass::Unwanted;
         }
 
+        // Keys and actor ids have different seeds, so that equal texts do not share a lane.
         let key_lane = stored
             .event
             .key
@@ -116,6 +119,7 @@ impl EventClassifier {
             Some(expression) => self
                 .evaluate_actor_id(expression, stored, budget)
                 .map(|id| xxh3_64_with_seed(id.as_bytes(), 2)),
+            // If this node cannot compile the expression, any two events may be for the same actor.
             None => self.terms.actor_id.as_ref().map(|_| COMMON_LANE),
         };
         let lanes = [
@@ -132,16 +136,17 @@ impl EventClassifier {
         }
     }
 
+    /// Whether the event is meant for this group. A redelivered copy is for one group only, and is
+    /// skipped if a replay also brings its original.
     fn is_for_group(&self, stored: &StoredEvent) -> bool {
         let history = &self.stored.history;
         match &stored.only_group {
             Some(_) if history.replays_original(stored.position, stored.origin.as_deref()) => false,
             Some(group) => *group == self.terms.group || history.had_name(group, stored.position),
-            None => stored
-                .event
-                .expires_at
-                .zip(self.stored.terms.skips_expired_by)
-                .is_none_or(|(expires_at, cutoff)| expires_at > cutoff),
+            None => match (stored.event.expires_at, self.stored.terms.skips_expired_by) {
+                (Some(expires_at), Some(cutoff)) => expires_at > cutoff,
+                (None, _) | (_, None) => true,
+            },
         }
     }
 

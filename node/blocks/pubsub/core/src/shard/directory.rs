@@ -1,7 +1,9 @@
 //! Tracks which nodes have a healthy subscriber of each consumer group.
 //!
-//! Gossip brings the offers, so they are only hints. A node without the subscriber gives the events
-//! back.
+//! Each node announces its subscriptions as *offers*. They spread by gossip, so they are only
+//! hints: a node that no longer has the subscriber gives the events back.
+//!
+//! *Bindings* are routing-key filters, as in `RabbitMQ`, where a consumer group is a *queue*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +26,7 @@ pub struct SubscriberOffer {
     pub namespace: String,
     /// The id of the node's app.
     pub app_id: String,
-    /// The stored name of the component.
+    /// The stored name of the component: the one under which all its aliases keep their topics.
     pub pubsub: String,
     /// The stored name of the topic, or a pattern for [`covers`].
     pub topic: String,
@@ -130,10 +132,12 @@ fn share_bindings(offers: &mut GroupOffers) {
         return;
     };
 
-    offers.values().for_each(|offer| merged.add_bindings(offer));
-    offers
-        .values_mut()
-        .for_each(|offer| offer.bindings.clone_from(&merged.bindings));
+    for offer in offers.values() {
+        merged.add_bindings(offer);
+    }
+    for offer in offers.values_mut() {
+        offer.bindings.clone_from(&merged.bindings);
+    }
 }
 
 /// The namespace, the component, the topic and the group of an offer.

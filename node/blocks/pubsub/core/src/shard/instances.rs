@@ -4,9 +4,10 @@
 //! saves a round trip, and then round robin. So one busy shard uses all instances, and a slow
 //! instance gets less.
 //!
-//! An instance that fails immediately always has the fewest deliveries in flight, so it is ejected,
-//! unless all are. After its ejection it gets one first attempt at a time until one succeeds. A
-//! retry waits for an instance that is not failing, preferably not the one of its last attempt.
+//! An instance that fails immediately always has the fewest deliveries in flight, and would attract
+//! all events. So it is *ejected*, left out for a while, unless all instances are. After its
+//! ejection it gets one first attempt at a time until one succeeds. A retry waits for an instance
+//! that is not failing, preferably not the one of its last attempt.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -123,13 +124,10 @@ impl GroupInstances {
                     || self.load(node) == 0
                     || nodes.all(|other| self.is_failing(other))
             }
-            NextAttempt::Retry {
-                due,
-                failed_on: failed_at,
-            } => {
+            NextAttempt::Retry { due, failed_on } => {
                 // Lower is better: healthy before failing, then any other before the last one
                 // tried.
-                let risk = |node: NodeId| (self.is_failing(node), Some(node) == failed_at);
+                let risk = |node: NodeId| (self.is_failing(node), Some(node) == failed_on);
                 let is_worth_waiting_for = |other: NodeId| {
                     let since = self.succeeded_at.get(&other).map_or(due, |at| due.max(*at));
                     let is_only_slow = self.is_failing(node) && self.load(other) > 0;

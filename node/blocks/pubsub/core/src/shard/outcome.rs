@@ -1,4 +1,5 @@
-//! The delivery request from a shard's owner to a subscriber's node, and its outcomes.
+//! The delivery request from the owner of a shard (an ordered part of a topic) to a subscriber's
+//! node, and its outcomes.
 //!
 //! The subscriber's node has the retry policy, so it decides whether another attempt follows. The
 //! owner counts the attempts, and keeps their number in the log.
@@ -24,11 +25,11 @@ pub struct DeliveryRequest {
     pub shard: ShardKey,
     /// The name of the consumer group.
     pub group: String,
-    /// The name that identifies the group in the actor's mark. `None`: the events do not go to
-    /// actors.
+    /// The group's name in the *mark*, the record by which an actor recognises events that it has
+    /// handled. `None` if the events do not go to actors.
     pub marks: Option<String>,
     /// The expression by which the owner keeps the events of each actor in order. A subscription
-    /// with another one must give the events back.
+    /// with a different expression must give the events back.
     pub actor_id: Option<String>,
     /// Whether the request has a single event that was in flight when an app crashed. The app then
     /// gets no other event at the same time.
@@ -73,7 +74,7 @@ pub enum DeliveryOutcome {
     Failed {
         /// The cause, for operators.
         reason: String,
-        /// The stored name of the dead letter topic. `None`: the event is parked.
+        /// The stored name of the dead letter topic. `None`: the event is parked for an operator.
         dead_letter: Option<String>,
     },
     /// The app does not want the event, no route matches it, or it has expired.

@@ -1,4 +1,5 @@
-//! The shard of a published event, and the operation that appends it.
+//! Chooses the shard of a published event, and builds the log operation that appends it. A topic is
+//! spread over shards, and its events are ordered only within each.
 
 use callboard_dapr::pubsub::component::BrokerSettings;
 use callboard_dapr::pubsub::envelope::OutgoingEvent;

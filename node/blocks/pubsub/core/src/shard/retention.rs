@@ -1,13 +1,14 @@
 //! Decides which events of a shard may be deleted, and which consumer groups are forgotten.
 //!
-//! An event waits until every group has passed it. Then it is retained, until it is older than the
-//! retention time or its disk space is needed. In a topic without a group all new events wait, up
-//! to its limit. An expired event goes earlier if only absent groups still need it; a group that
-//! runs gets it, for its dead letters.
+//! A group's *cursor* is the first position that it still needs. An event waits until every group
+//! has passed it. Then it is retained, until it is older than the retention time or its disk space
+//! is needed. In a topic without a group all new events wait, up to its limit. An expired event
+//! goes earlier if only absent groups still need it; a group that runs gets it, for its dead
+//! letters.
 //!
-//! The shell reads the cursors first and the registry of groups afterwards. So every group that was
-//! registered before the others had passed an event is known here, and gets a cursor in the same
-//! command as the trim.
+//! The caller reads the cursors first and the registry of groups afterwards. So every group that
+//! was registered before the others had passed an event is known here, and gets a cursor in the
+//! same command as the *trim*, which deletes old events.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -75,8 +76,8 @@ pub fn expired_before(events: &[StoredEvent], now: Timestamp) -> Option<u64> {
         .map(|stored| stored.position.saturating_add(1))
 }
 
-/// Returns the longest retention time among the groups of a topic. Without a group, it is the last
-/// one of the shard.
+/// Returns the longest retention time among the groups of a topic. Without a group, it is the one
+/// that the shard last recorded.
 pub fn retention_time(registry: &[GroupRecord], topic: &str, head: ShardHead) -> Duration {
     let covering = registry.iter().filter(|record| record.covers(topic));
     let longest = covering
@@ -106,8 +107,8 @@ pub fn eviction_op(head: ShardHead) -> Option<TopicOp> {
     })
 }
 
-/// Whether the mark that an actor may have for this event can have expired. A day covers the
-/// difference of clocks.
+/// Whether the event is so old that an actor's record of having handled it (its mark) may have
+/// expired. A margin of one day covers differences between clocks.
 pub fn outlives_marks(stored: &StoredEvent, now: Timestamp) -> bool {
     now.saturating_since(stored.published_at) >= MARK_TTL - Duration::from_secs(24 * 3_600)
 }
@@ -137,7 +138,8 @@ impl RetentionFacts<'_> {
 
         let mut ops = self.trim_ops();
 
-        // Last, because a shard without a cursor does not know which events were delivered.
+        // Cursors are removed after the trim, because a shard without a cursor does not know which
+        // events were delivered.
         let mut lost = Vec::new();
         let may_leave = |group: &String, progress: &GroupProgress| {
             progress.terms.is_ephemeral || may_forget(group)

@@ -2,9 +2,9 @@
 //! record for each.
 //!
 //! An event is open from when the owner has read it until the group is done with it. The window has
-//! only its position, size and lanes; the shell reads the content for each delivery. A lane is a
-//! key, or the actor that gets the event. An event goes out only if it is the first open one in
-//! each of its lanes.
+//! only its position, size and lanes; the caller, which does the I/O, reads the content for each
+//! delivery. A lane is a key, or the actor that gets the event. An event goes out only if it is the
+//! first open one in each of its lanes.
 //!
 //! ```text
 //!   read -> blocked -> (delayed) -> ready -> in flight
@@ -21,9 +21,11 @@
 //! - Events are read without a gap, so no event overtakes an earlier one of its lane, not even
 //!   after a crash.
 //! - A failed event holds its lanes until the log has the failure. Otherwise a later event could
-//!   raise the mark of its actor, and after a crash the failed one would count as seen.
-//! - An event over its budget is parked without an attempt. Its actor is not known, so it holds all
-//!   lanes until the log has that: the next owner may have the memory to find its actor.
+//!   raise its actor's *mark*, the position up to which that actor has handled events, and after a
+//!   crash the failed one would count as seen.
+//! - An event whose actor id takes more than its work budget to compute is parked (kept for an
+//!   operator) without an attempt. Its actor is not known, so it holds all lanes until the log has
+//!   the parking: the next owner may have the memory to find its actor.
 //! - An event that a crash of the app has interrupted keeps its attempts, and has a delivery of its
 //!   own from then on.
 //! - At most [`MAX_OPEN`] events are open. If failing keys hold that many, the other keys of the
@@ -70,7 +72,8 @@ pub type BothClocks = (Instant, Timestamp);
 #[derive(Debug)]
 pub struct GroupWindow {
     classifier: Arc<EventClassifier>,
-    /// Whether a seek has ended this window. See [`Self::retire`].
+    /// Whether a seek, by which an operator moves the group's cursor, has ended this window. See
+    /// [`Self::retire`].
     is_retired: bool,
     /// The first position that has not been read.
     read_to: u64,
@@ -111,11 +114,13 @@ struct OpenEvent {
 
 impl OpenEvent {
     fn next_attempt(&self) -> NextAttempt {
-        let due = self.due.filter(|_| self.failed_attempts > 0);
-        due.map_or(NextAttempt::First, |due| NextAttempt::Retry {
-            due,
-            failed_on: self.failed_on,
-        })
+        match self.due {
+            Some(due) if self.failed_attempts > 0 => NextAttempt::Retry {
+                due,
+                failed_on: self.failed_on,
+            },
+            Some(_) | None => NextAttempt::First,
+        }
     }
 }
 
@@ -239,13 +244,13 @@ impl GroupWindow {
 
     /// Skips the events before `first`, which have been deleted.
     ///
-    /// Open ones among them stop waiting for their retry: the shell does not find them, and settles
-    /// them as done.
+    /// Open ones among them stop waiting for their retry: the caller does not find them, and
+    /// settles them as done.
     pub fn skip_to(&mut self, first: u64) {
         self.read_to = self.read_to.max(first);
-        self.open
-            .range_mut(..first)
-            .for_each(|(_, event)| event.due = None);
+        for (_, event) in self.open.range_mut(..first) {
+            event.due = None;
+        }
 
         self.ready.extend(
             self.delayed
@@ -259,7 +264,8 @@ impl GroupWindow {
 
     /// Returns the node that should get a delivery now. [`Self::begin`] starts that delivery.
     pub fn choose(&mut self, now: Instant, shard_end: u64) -> Option<NodeId> {
-        while let Some((_, position)) = self.delayed.first().copied().filter(|(due, _)| *due <= now)
+        while let Some(&(due, position)) = self.delayed.first()
+            && due <= now
         {
             self.delayed.pop_first();
             self.ready.insert(position);
@@ -422,7 +428,7 @@ impl GroupWindow {
         self.buffered.count()
     }
 
-    /// Takes the outcomes buffered since the last call. The shell commits them in the order of
+    /// Takes the outcomes buffered since the last call. The caller commits them in the order of
     /// these calls.
     pub fn take_outcomes(&mut self) -> GroupOutcomes {
         GroupOutcomes {

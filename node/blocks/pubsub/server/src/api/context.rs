@@ -41,7 +41,8 @@ impl PubsubApi {
 
     /// Returns the metrics of the topic shards that `broker` owns.
     ///
-    /// While this process holds a shared store, `broker` is that of the store's node.
+    /// While this process runs the store that the nodes of its machine share, `broker` is that of
+    /// the store's node.
     pub fn computed_metrics(&self, broker: &Broker) -> Vec<MetricFamily> {
         topic_metrics(broker, self.subscriber.dropped_in_memory())
     }

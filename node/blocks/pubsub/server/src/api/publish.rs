@@ -4,6 +4,9 @@
 //! All events of a request are built before the first one is stored. So an error in one entry of a
 //! bulk publish publishes nothing, and only a broker failure can cause a partial publish.
 //!
+//! A publish may come from a *gated turn*: an actor turn whose effects are held back until it
+//! succeeds. Its events then commit together with the turn's writes.
+//!
 //! Source: Dapr's reference "Pub/sub API", which also has the texts and the details of the errors.
 
 mod attempts;
@@ -58,7 +61,7 @@ pub struct PublishCall<'a> {
     topic: &'a str,
 }
 
-/// An entry of a bulk publish that is not stored, or may not be.
+/// An entry of a bulk publish that was not stored, or whose outcome is unknown.
 pub(super) struct FailedEntry {
     pub id: String,
     pub error: String,
@@ -160,11 +163,11 @@ impl<'a> PublishCall<'a> {
         let key = caller_key
             .map(|caller_key| self.idempotency_key(&caller_key, &fingerprint([data]), &events));
 
-        let result = self
-            .store(events, key.as_ref())
-            .await
-            .pop()
-            .map_or(Ok(()), |failed| Err(failed.error));
+        let failure = self.store(events, key.as_ref()).await.pop();
+        let result = match failure {
+            Some(failure) => Err(failure.error),
+            None => Ok(()),
+        };
 
         self.api.publishes.record_event(
             self.component_and_topic(),
@@ -203,6 +206,7 @@ impl<'a> PublishCall<'a> {
                 fingerprint(entries.iter().map(|entry| &*entry.data)),
             )
         });
+        // Reserve memory for the copy of the shared metadata that each event gets.
         let _reserved_memory = reserve_metadata_copies(shared.iter(), entries.len())?;
         let (ids, events) = self.build_events(entries, &shared)?;
         let key = caller_key.map(|(caller_key, data_digest)| {
@@ -332,9 +336,9 @@ impl<'a> PublishCall<'a> {
 
     /// Derives the stored idempotency key of a publish.
     ///
-    /// `data_digest` is the digest of the data of all events. Apart from it, only the partition keys enter
-    /// the fingerprint, because they choose the shards. SDKs generate new ids and traces for each
-    /// attempt.
+    /// `data_digest` is the digest of the data of all events. Apart from it, only the partition
+    /// keys enter the fingerprint, because they choose the shards. Event ids and traces do not,
+    /// because SDKs generate new ones for each attempt.
     fn idempotency_key(
         &self,
         caller_key: &CallerKey<'_>,
@@ -405,8 +409,11 @@ impl<'a> PublishCall<'a> {
                 .await
                 .map_or_else(fail_all, |()| Vec::new());
         }
-        // A key is in the partition of its topic, so it cannot join the commit of a turn.
-        if let Some(actor) = gated_turn.filter(|_| key.is_none()) {
+        // An idempotency key is stored in the partition of its topic, so a publish with one cannot
+        // join the commit of a turn.
+        if key.is_none()
+            && let Some(actor) = gated_turn
+        {
             return Box::pin(self.send_in_turn(&actor, events))
                 .await
                 .map_or_else(fail_all, |()| Vec::new());
@@ -503,8 +510,8 @@ impl<'a> PublishCall<'a> {
 
     /// Builds the operation that publishes the events in a command of this actor or bucket.
     ///
-    /// Its shard is in the same partition as `storage_key`, even after a split. So later events of the same
-    /// key cannot overtake these.
+    /// Its shard is in the same partition as `storage_key`, even after a split. So later events of
+    /// the same key cannot overtake these.
     pub fn colocated_publish_op(
         &self,
         storage_key: &ActorKey,
@@ -532,6 +539,7 @@ impl<'a> PublishCall<'a> {
         common_error(error).unwrap_or_else(|| self.error(error))
     }
 
+    /// Returns the `traceparent` and the `tracestate` for the events.
     fn trace(&self) -> (String, String) {
         event_trace(self.head, |trace| {
             self.api.node.app.stats().is_running(trace)

@@ -61,7 +61,8 @@ impl PublishCounts {
         metrics.register(Ok(self.batch_events.clone()));
     }
 
-    /// Counts the publish of one event. There must be a component with this name.
+    /// Counts the publish of one event. The component must exist, because only the number of topic
+    /// labels is limited.
     pub fn record_event<T, E>(
         &self,
         (component, topic): (&str, &str),

@@ -29,12 +29,12 @@ pub struct PublishRoute {
 
 impl DaprRoute for PublishRoute {
     fn find(method: &Method, version: ApiVersion, path: &str) -> Result<Option<Self>, RouteError> {
-        let Some(rest) = path
-            .strip_prefix("publish/")
-            .filter(|_| RouteVerb::from_method(method) == RouteVerb::Write)
-        else {
+        let Some(rest) = path.strip_prefix("publish/") else {
             return Ok(None);
         };
+        if RouteVerb::from_method(method) != RouteVerb::Write {
+            return Ok(None);
+        }
 
         let (is_bulk, rest) = match (version, rest.strip_prefix("bulk/")) {
             (ApiVersion::Stable | ApiVersion::Alpha1, Some(rest)) => (true, rest),

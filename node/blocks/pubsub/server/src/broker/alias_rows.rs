@@ -1,5 +1,6 @@
-//! Stores the [`AliasTable`] of a namespace in a row, and lists topics under all their
-//! names.
+//! Stores the [`AliasTable`] of a namespace in a row, and lists topics under all their names.
+//! Pub/sub components that point to the same broker are *aliases*, and keep their topics under one
+//! *stored name*.
 //!
 //! A change is a compare-and-set, so nodes that start together agree.
 
@@ -80,7 +81,8 @@ impl AliasRows<'_> {
         Err(contention_error())
     }
 
-    /// Applies [`AliasTable::separate`] to all namespaces.
+    /// Applies [`AliasTable::separate`] to all namespaces: after a restore, an alias that has
+    /// events of its own stops being one.
     pub(crate) async fn separate(&self) -> Result<(), Error> {
         let mut namespaces = BTreeMap::<String, UsedNames>::new();
         for line in self.stored_topics(TopicFilter::default()).await?.topics {
@@ -151,7 +153,7 @@ impl AliasRows<'_> {
                 .iter()
                 .filter(|line| exact.matches(&line.namespace, &line.pubsub, &line.topic))
             {
-                // A restore can leave groups under a name that is an alias in the backup.
+                // Skip groups that a restore has left under a name that is now an alias.
                 if table.stored_name(&line.pubsub) == line.pubsub {
                     list.topics.push(TopicLine {
                         aliases: table.aliases(&line.pubsub),
@@ -219,9 +221,10 @@ fn table_key(namespace: &str) -> ActorKey {
 fn add_use(used: &mut UsedNames, line: TopicLine) {
     let has_events =
         line.events + line.delayed > 0 || line.groups.iter().any(|group| group.parked > 0);
-    used.entry(line.pubsub)
-        .or_default()
-        .extend(has_events.then_some(line.topic));
+    let topics = used.entry(line.pubsub).or_default();
+    if has_events {
+        topics.insert(line.topic);
+    }
 }
 
 fn contention_error() -> Error {

@@ -1,9 +1,9 @@
 //! Group commit of publishes: those that come while their shard commits share its next command.
 //!
 //! A command costs more than the event in it: a request to the owner, an entry of the log, and a
-//! write of the head. So a node has one command of small publishes under way for each shard, and
-//! collects the next one meanwhile. A publish that comes alone never waits. One that is large, or
-//! finds the batch full, gets a command of its own at once.
+//! write of the shard's head row. So a node has one command of small publishes under way for each
+//! shard, and collects the next one meanwhile. A publish that comes alone never waits. One that is
+//! large, or finds the batch full, gets a command of its own at once.
 //!
 //! Invariants: a publish completes only after the command with its events; it waits for at most
 //! one other command.
@@ -117,8 +117,8 @@ impl<W: ShardWriter> PublishBatcher<W> {
             BatchDecision::Alone => None,
             BatchDecision::First(running) => Some(running),
             BatchDecision::Batched(outcome) => match outcome.await {
-                // Nothing of the batch is written. These events alone may still fit into the
-                // backlog.
+                // The batch was rejected as a whole. Retry these events alone, since they may still
+                // fit into the backlog.
                 Ok(Err(error)) if error.class() == ErrorClass::Rejected => None,
                 Ok(outcome) => return outcome,
                 Err(_ended) => {
@@ -244,7 +244,8 @@ impl<W: ShardWriter> Drop for RunningBatch<W> {
             }
         };
 
-        // Carried work without a caller gets its own task, unless the runtime has ended.
+        // Dropping the future of `run_to_completion` moves the work to a task of its own, unless
+        // the runtime has ended.
         drop(self.batcher.tasks.run_to_completion("publish", commit));
     }
 }

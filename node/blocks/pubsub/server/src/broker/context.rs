@@ -1,4 +1,5 @@
-//! The state that all shards of a node share, and access to the registry of consumer groups.
+//! The state that the broker shares among all topic shards of a node, and access to the *registry*:
+//! the row that lists a component's consumer groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,8 +43,8 @@ pub(super) struct BrokerContext {
     /// Changes when a seek has moved a group in a shard of this node.
     pub seeks: watch::Sender<()>,
     pub counts: Mutex<BrokerCounts>,
-    /// The statistics of each shard that has a task. The task of an earlier epoch may end after
-    /// that of the next one has begun.
+    /// The statistics of each shard that has a task. The epoch is in the key because the task of an
+    /// earlier epoch may end after that of the next one has begun.
     pub shard_stats: Mutex<BTreeMap<(ShardKey, Epoch), ShardStats>>,
 }
 

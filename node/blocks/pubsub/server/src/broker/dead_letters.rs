@@ -60,7 +60,8 @@ pub(super) async fn send_back(
                 .map(|position| TopicOp::SendBack { position })
                 .collect();
             log.commit(ops).await?;
-            // The letters of a removed group stay.
+            // Count by reading again, because the log does not send back the letters of a removed
+            // group.
             let (remaining, _) = find_unsent(log, positions.start..end, group).await?;
             sent += count.saturating_sub(remaining.len()) as u64;
         }

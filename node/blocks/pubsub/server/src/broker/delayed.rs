@@ -1,4 +1,5 @@
-//! Lists, finds and deletes the delayed events of one shard, for operators.
+//! Lists, finds and deletes the delayed events of one shard of a topic, for operators. A delayed
+//! event is kept apart until its due time, and is then *released*: appended to the shard.
 
 use callboard_actors::owner::Error as OwnerError;
 use callboard_admin::topics::EventLine;

@@ -20,8 +20,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(24 * 24 * 3_600);
 /// The maximum number of deliveries in flight from one node. A link takes twice as many calls, so
 /// capacity remains for actors.
 const MAX_IN_FLIGHT: usize = 8_192;
-/// The additional deliveries that are reserved for each subscription. One that hangs in all its
-/// shards can hold all shared permits.
+/// The additional deliveries that are reserved for each subscription. Otherwise one that hangs in
+/// all its shards could hold all permits, and block the others.
 const RESERVED_IN_FLIGHT: usize = 64;
 /// The longest reason that is taken from another node, in bytes.
 const MAX_REASON_BYTES: usize = 1_024;

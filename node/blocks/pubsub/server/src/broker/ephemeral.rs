@@ -1,8 +1,10 @@
-//! Ends the consumer groups with `{uuid}` in their name, whose node will never use that name again.
+//! Ends *ephemeral* consumer groups: those with `{uuid}` in their name, which their node will never
+//! use again. Otherwise topics would keep events for them.
 //!
-//! A node that stops removes its own records. After a crash, the owner of the registry removes
-//! them. The upkeep of each shard then removes the cursor. If the node was only cut off, its
-//! subscriber gets new cursors when it is back.
+//! A node that stops removes its own records from the *registry*, the list of a component's groups.
+//! After a crash, the owner of the registry's partition removes them. The upkeep of each shard then
+//! removes the group's cursor. If the node was only cut off, its subscriber gets new cursors when
+//! it is back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;

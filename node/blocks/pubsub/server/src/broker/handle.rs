@@ -1,4 +1,8 @@
-//! The handle of a node's broker.
+//! The entry point to a node's pub/sub broker: publishes events, registers consumer groups, and
+//! runs the queries and edits of operators.
+//!
+//! A topic is spread over *shards*, each in one partition. The first partition also has the list of
+//! all groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -115,15 +119,17 @@ impl Broker {
     /// Replaces what this node knows of the nodes that are up.
     pub fn set_nodes(&self, view: &ClusterView) {
         let up = view.nodes().filter(|report| view.is_up(report.node));
-        let nodes = up
+        let nodes: BTreeSet<NodeRun> = up
             .map(|report| NodeRun {
                 node: report.node,
                 node_start: report.node_start,
             })
             .collect();
-        self.0
-            .nodes
-            .send_if_modified(|current| std::mem::replace(current, nodes) != *current);
+        self.0.nodes.send_if_modified(|current| {
+            let has_changed = *current != nodes;
+            *current = nodes;
+            has_changed
+        });
     }
 
     /// Commits the events, those of one shard together and in their order. If the result is empty,
@@ -180,7 +186,7 @@ impl Broker {
     }
 
     /// Records that a consumer group runs. From then on, the topic keeps its events for the group.
-    /// `run` is that of this node. The name of the topic may end with `*`.
+    /// `run` identifies this start of this node. The name of the topic may end with `*`.
     ///
     /// # Errors
     ///
@@ -194,7 +200,9 @@ impl Broker {
         run: NodeRun,
     ) -> Result<(), Error> {
         let mut ops = vec![settings.register_op(&topic.name, group, run, clock::wall())];
-        if let Some(target) = settings.actor_target.filter(|_| !settings.is_ephemeral) {
+        if !settings.is_ephemeral
+            && let Some(target) = settings.actor_target
+        {
             ops.push(TopicOp::ShareStart {
                 topic: topic.name.to_string(),
                 group: group.to_owned(),

@@ -5,9 +5,9 @@
 //! So each shard commits its events together with a key of its own, and a repetition adds only the
 //! parts that are missing.
 //!
-//! Another request with the same key may have other shards. So the topic's home shard commits
-//! first, even if it gets no event: it binds the key to one request before any other shard stores
-//! something.
+//! A different request with the same key may have different shards. So the topic's *home shard*,
+//! that of events without a partition key, commits first, even if it gets no event: it binds the
+//! key to one request before any other shard stores something.
 //!
 //! These commands bypass the batcher, because one used key would reject the whole batch.
 
@@ -54,8 +54,8 @@ pub(super) async fn publish(
         return vec![((0..count).collect(), Arc::new(error))];
     }
 
-    // These keys outlast that of the home shard. They must not refuse the next request that it
-    // accepts.
+    // The keys of the other shards expire later than that of the home shard. With the fingerprint
+    // in their id, they cannot refuse a different request that the home shard has accepted since.
     let key = &IdempotencyKey {
         id: format!("{}{}", key.id, key.fingerprint),
         fingerprint: String::new(),

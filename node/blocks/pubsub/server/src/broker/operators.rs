@@ -1,8 +1,9 @@
-//! The queries and edits of operators. The operator's node sends the same request to the owner of
-//! each partition, and merges the responses.
+//! The queries and edits of topics by operators. The operator's node sends the same request to the
+//! owner of each partition, and merges the responses.
 //!
-//! Requests and responses are JSON. An owner reads its rows, not the windows, so all owners agree
-//! with the log.
+//! Requests and responses are JSON. An owner reads its stored rows, not its delivery state in
+//! memory, so the responses agree with the log. `protocol` has the messages, and `owner` their
+//! handlers.
 
 mod owner;
 mod protocol;
@@ -23,13 +24,17 @@ use protocol::{
 };
 pub use protocol::{EventAddress, TopicEdit, TopicFilter};
 
+// The values of the last argument of `call_services`.
+const IDEMPOTENT: bool = true;
+const NOT_IDEMPOTENT: bool = false;
+
 pub(super) async fn topics(
     context: &BrokerContext,
     filter: TopicFilter,
 ) -> Result<TopicList, Error> {
     let parts: Vec<ListPart> = context
         .actors
-        .call_services(|_| true, TopicListCall(filter), true)
+        .call_services(|_| true, TopicListCall(filter), IDEMPOTENT)
         .await?;
     let directory = context.directory.borrow().clone();
     let is_partial = parts.iter().any(|part| part.is_cut);
@@ -57,7 +62,7 @@ pub(super) async fn events(
 
     let parts = context
         .actors
-        .call_services(|_| true, request, true)
+        .call_services(|_| true, request, IDEMPOTENT)
         .await?;
     Ok(merge_into_page::<EventAddress>(parts, limit))
 }
@@ -77,7 +82,7 @@ pub(super) async fn delayed_events(
 
     let parts = context
         .actors
-        .call_services(|_| true, request, true)
+        .call_services(|_| true, request, IDEMPOTENT)
         .await?;
     Ok(merge_into_page::<DelayedAddress>(parts, limit))
 }
@@ -93,7 +98,7 @@ pub(super) async fn delayed_event(
     };
     Ok(context
         .actors
-        .call_services(|range| range.has_shard(event.shard), request, true)
+        .call_services(|range| range.has_shard(event.shard), request, IDEMPOTENT)
         .await?
         .pop()
         .flatten())
@@ -112,7 +117,7 @@ pub(super) async fn event(
     };
     Ok(context
         .actors
-        .call_services(|range| range.has_shard(event.shard), request, true)
+        .call_services(|range| range.has_shard(event.shard), request, IDEMPOTENT)
         .await?
         .pop()
         .flatten())
@@ -132,14 +137,15 @@ pub(super) async fn change(
         topic: topic_names(topic),
         edit,
     };
-    // It is not idempotent: a repeated purge would delete later events, too.
+    // An edit must not be retried: a repeated purge would delete later events, too.
     let counts = context
         .actors
-        .call_services(|_| true, request, false)
+        .call_services(|_| true, request, NOT_IDEMPOTENT)
         .await?;
     let count = counts.into_iter().sum();
 
-    // This comes last, because an app may also publish to a name that looks like a wildcard.
+    // Check for a wildcard only after the edit, because an app may also publish to a name that
+    // looks like a wildcard.
     if targets_events && count == 0 {
         refuse_wildcard(context, topic).await?;
     }
@@ -174,7 +180,9 @@ pub(super) async fn seek(
             topic,
             seek: seek.clone(),
         };
-        let call = context.actors.call_services(|_| true, request, false);
+        let call = context
+            .actors
+            .call_services(|_| true, request, NOT_IDEMPOTENT);
         counts.extend(call.await?);
     }
 

@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 /// Topic, group, and the node of the instance.
 type SubscriberKey = (TopicKey, String, NodeId);
 
-/// The detector of each subscriber. A detector lives as long as a window holds it.
+/// The detector of each subscriber. A detector lives as long as the delivery state of some shard
+/// holds it.
 #[derive(Default)]
 pub(super) struct SubscriberOutliers(Mutex<BTreeMap<SubscriberKey, Weak<OutlierDetector>>>);
 

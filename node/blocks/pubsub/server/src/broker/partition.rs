@@ -1,5 +1,8 @@
 //! The broker in one epoch of one partition: it starts a task for each shard that has events, and
 //! notifies it of changes.
+//!
+//! A *shard* is an ordered part of a topic. Its *head* has its first and next position, and its
+//! counts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -72,7 +75,8 @@ impl PartitionBroker {
 
             let mut shards = self.shards.lock();
             for (shard, head, needs_task) in found {
-                // A head from `applied` may be later than this one.
+                // Keep a head that `on_applied` has stored meanwhile: it may be later than this
+                // one.
                 if needs_task && !shards.heads.contains_key(&shard) {
                     shards.add(shard, head);
                 }
@@ -106,14 +110,15 @@ impl PartitionBroker {
         }
 
         for chunk in trims.chunks(MAX_OPS_PER_COMMAND) {
-            // A restore may be replacing the shards.
+            // Only a check: it fails while a restore may be replacing the shards.
             drop(self.epoch.begin_work()?);
             let ops = chunk
                 .iter()
                 .cloned()
                 .map(|(shard, op)| ActorOp::Topic { shard, op })
                 .collect();
-            self.epoch.commit(chunk[0].0.storage_key(), ops).await?;
+            let (first_shard, _) = &chunk[0];
+            self.epoch.commit(first_shard.storage_key(), ops).await?;
         }
         Ok(())
     }
@@ -237,7 +242,8 @@ impl EpochService for PartitionBroker {
             {
                 let mut shards = self.shards.lock();
                 if let Some(sender) = shards.heads.get(shard) {
-                    self.count_drops(shard, sender.send_replace(*head), *head);
+                    let previous_head = sender.send_replace(*head);
+                    self.count_drops(shard, previous_head, *head);
                 } else {
                     shards.add(shard.clone(), *head);
                     self.has_waiting.notify_one();

@@ -1,13 +1,14 @@
-//! The task of one shard: it moves events through the [`GroupWindow`] of each group that has a
-//! subscriber.
+//! The task that delivers one shard of a topic. Each consumer group with a subscriber has a
+//! [`GroupWindow`], which tracks the events that it is working on.
 //!
 //! The task owns all windows, so there is no lock. Reads, deliveries and commits run side by side
-//! as its steps. Only one commit of outcomes runs at a time, and the next one takes all that have
+//! as its *steps*. Only one commit of outcomes runs at a time, and the next one takes all that have
 //! come meanwhile.
 //!
-//! A delivery to an app is a job of the epoch until the log has its outcome, so a planned move
-//! repeats no event. A delivery to an actor is not a job: the actor's mark makes a repeat safe, and
-//! its turn has a drain of its own.
+//! A delivery to an app is a *job*, which a planned move of the partition waits for, until the log
+//! has its outcome. So such a move repeats no event. A delivery to an actor is not a job: the
+//! actor's *mark*, its record of handled events, makes a repeat safe, and its turn has a drain of
+//! its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,11 +45,11 @@ pub(super) enum RunnerEnd {
     Outdated,
 }
 
-/// The result of one step.
+/// The result of one step. Each `String` is the name of a group.
 enum ShardStep {
     Opened(String, Option<Box<GroupWindow>>),
     Read(String, ClassifiedEvents),
-    /// The classifiers of the windows whose groups a seek has moved.
+    /// The classifiers of the windows whose groups an operator's seek has moved.
     Moved(Vec<Arc<EventClassifier>>),
     Delivered(
         String,
@@ -59,6 +60,7 @@ enum ShardStep {
     /// The committed outcomes, and the windows whose failures the log may have ignored, as in
     /// `Moved`.
     Recorded(Vec<(String, GroupOutcomes)>, Vec<Arc<EventClassifier>>),
+    /// The commit that appends due delayed events to the shard has ended.
     Released,
     /// The result of a round of upkeep, or `None` if it has failed.
     UpkeepEnded(Option<UpkeepEnd>),
@@ -80,7 +82,8 @@ pub(super) struct ShardRunner {
     windows: BTreeMap<String, GroupWindow>,
     /// The groups whose window is being opened, or whose events are being read.
     reading: BTreeSet<String>,
-    /// The groups that need no window while another name of their subscription for actors has one.
+    /// The groups that need no window while another group that calls the same actors and method has
+    /// one.
     standby: BTreeSet<String>,
     steps: FuturesUnordered<BoxFuture<'static, ShardStep>>,
     recording: RecordPhase,
@@ -175,8 +178,8 @@ impl ShardRunner {
             .borrow_and_update()
             .groups_for(&self.log.shard.topic);
 
-        // If the wall clock jumps ahead, a group that has just left must not look as if it had been
-        // away for days.
+        // Restart the watch time: even if the wall clock jumps ahead, a group that has just left
+        // must not look as if it had been away for days.
         if self.offers.keys().any(|group| !offers.contains_key(group)) {
             self.watched_since = clock::monotonic();
         }
@@ -206,9 +209,9 @@ impl ShardRunner {
         }
 
         if head.first > before.first {
-            self.windows
-                .values_mut()
-                .for_each(|window| window.skip_to(head.first));
+            for window in self.windows.values_mut() {
+                window.skip_to(head.first);
+            }
         }
         self.changed_at.get_or_insert_with(clock::monotonic);
         None
@@ -249,8 +252,10 @@ impl ShardRunner {
             ShardStep::Delivered(group, planned, outcomes, job) => {
                 let window = self.windows.get_mut(&group)?;
                 window.settle(planned, outcomes, clock::monotonic_and_wall());
-                self.jobs
-                    .extend(job.filter(|_| window.buffered_count() > 0));
+                // The job lasts until the buffered outcomes are committed.
+                if window.buffered_count() > 0 {
+                    self.jobs.extend(job);
+                }
             }
             ShardStep::Released => self.is_releasing = false,
             ShardStep::Recorded(committed, moved) => {
@@ -272,6 +277,7 @@ impl ShardRunner {
             }
             ShardStep::UpkeepEnded(None) => {
                 self.last_upkeep_at = Some(clock::monotonic());
+                // Treating the failure as a change schedules the next round soon.
                 self.changed_at = self.last_upkeep_at;
             }
         }
@@ -384,7 +390,7 @@ impl ShardRunner {
                 let group = group.clone();
                 let planned = window.begin(node, now);
                 let job = planned.actor_id.is_none().then_some(job);
-                // A delivery to an actor has one event.
+                // Only the first event matters, because a delivery to an actor has just one.
                 let history = &window.classifier().stored.history;
                 let marks = planned
                     .events
@@ -404,10 +410,10 @@ impl ShardRunner {
     fn begin_reads(&mut self) {
         let shard_end = self.head.next;
         for (group, window) in &self.windows {
-            let Some(from) = window
-                .next_read_position(shard_end)
-                .filter(|_| !self.reading.contains(group))
-            else {
+            if self.reading.contains(group) {
+                continue;
+            }
+            let Some(from) = window.next_read_position(shard_end) else {
                 continue;
             };
 
@@ -432,7 +438,10 @@ impl ShardRunner {
     /// The head names the delayed event that is due first, so the task keeps none of them in
     /// memory.
     fn begin_release(&mut self, now: Instant) -> Instant {
-        let Some(first) = self.head.delayed.first.filter(|_| !self.is_releasing) else {
+        if self.is_releasing {
+            return Instant::MAX;
+        }
+        let Some(first) = self.head.delayed.first else {
             return Instant::MAX;
         };
         let Some(until) = self.log.epoch.trusted_time() else {
@@ -485,8 +494,9 @@ impl ShardRunner {
             .map(|(group, window)| (group.clone(), window.take_outcomes()))
             .collect();
 
-        // After a seek the log ignores a failure. The next event must not raise the actor's mark
-        // over the failed one.
+        // After a seek, the log ignores a failure. So windows with failures are checked for a seek
+        // before they continue, or their next event could raise the actor's mark past the failed
+        // one.
         let failed = outcomes
             .iter()
             .filter(|(_, outcomes)| !outcomes.failures.is_empty());

@@ -1,8 +1,9 @@
-//! Moves a consumer group to a time, at the owner of a shard.
+//! A *seek*: an operator moves a consumer group to a point in time, to replay or skip events. This
+//! runs at the owner of each shard.
 //!
-//! The log decides: it moves the cursor, and ignores the outcomes of the window that was open. The
-//! task of the shard then lets the deliveries of that window end, and opens a new one. So no two
-//! events of a key are in flight together.
+//! The log decides: it moves the cursor, and ignores the outcomes of the group's open *window*, its
+//! delivery state in memory. The task of the shard then lets the deliveries of that window end, and
+//! opens a new one. So no two events of a key are in flight together.
 
 use std::sync::Arc;
 
@@ -48,7 +49,8 @@ impl SeekTime {
         match (text, parse_due_time(text)) {
             ("oldest", _) => Some(Self::Oldest),
             ("now", _) => Some(Self::Now),
-            // Other brokers mean the oldest event by this. As a duration it would skip all events.
+            // In other brokers, `0` means the oldest event. As a duration it would skip all events,
+            // so it is refused.
             ("0", _) => None,
             (_, Ok(Some(DueTime::At(time)))) => {
                 let ahead_secs = time.saturating_since(now).as_secs();
@@ -114,6 +116,7 @@ impl GroupSeek {
             .next
             .saturating_sub(position)
             .saturating_sub(still_waiting);
+        // Actors do not apply an event twice unless the operator asks for it: it is withheld.
         let replayed = if applies_again || before.history.actors.is_none() {
             already_handled
         } else {
@@ -127,8 +130,8 @@ impl GroupSeek {
     }
 }
 
-/// Returns the open windows whose groups have been moved or renamed. If the read fails, the upkeep
-/// finds them later.
+/// Returns the classifiers of the open windows whose groups have been moved or renamed. If the read
+/// fails, the upkeep finds them later.
 pub(super) async fn find_moved(
     log: &ShardLog,
     mut opened: Vec<Arc<EventClassifier>>,

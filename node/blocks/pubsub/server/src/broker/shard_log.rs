@@ -1,4 +1,8 @@
-//! One shard as its owner uses it: reads events, sends them, and commits their outcomes.
+//! The I/O for one shard of a topic at its owner: reads events, sends them, and commits their
+//! outcomes. `runner` decides when.
+//!
+//! Outcomes are committed behind a *guard*: an operation that makes the log ignore them if an
+//! operator has moved the consumer group meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -184,7 +188,7 @@ impl ShardLog {
             return Some(classes);
         }
 
-        // Many groups may wait for the pool, so they keep no events meanwhile.
+        // Many groups may wait for the pool, so drop the events now and read them again there.
         let count = events.len();
         drop(events);
         let log = self.clone();
@@ -201,7 +205,7 @@ impl ShardLog {
         classes.await.ok()?
     }
 
-    /// Reads the first stored events of `from..next`, and perhaps later ones. There is no gap
+    /// Reads the first stored events of `from..shard_end`, and perhaps later ones. There is no gap
     /// between them.
     pub async fn events(&self, from: u64, shard_end: u64) -> Result<Vec<StoredEvent>, Error> {
         if shard_end.saturating_sub(from) <= FRESH_EVENTS {
@@ -236,7 +240,7 @@ impl ShardLog {
                 return Vec::new();
             };
 
-            // A delivery to an actor has one event.
+            // Only the first event is checked, because a delivery to an actor has just one.
             let is_for_actor = planned.actor_id.is_some() && is_stored.is_empty();
             if is_for_actor
                 && record
@@ -315,7 +319,7 @@ impl ShardLog {
     async fn commit_with_retry(&self, ops: Vec<TopicOp>) {
         let mut guard: Option<&TopicOp> = None;
         for chunk in ops.chunks(MAX_OPS_PER_COMMAND) {
-            // A guard ends with its command, so the next command repeats it.
+            // A guard applies only within its command, so the next command repeats it.
             let command: Vec<TopicOp> = guard.into_iter().chain(chunk).cloned().collect();
             guard = chunk
                 .iter()
@@ -361,7 +365,7 @@ impl ShardLog {
             generation,
             position: Some(failure.position),
         };
-        // The shard with the same number is in the same partition.
+        // The shard with the same number is in the same partition, so one command can change both.
         let target = TopicKey {
             name: dead_letter_topic.into(),
             ..self.shard.topic.clone()

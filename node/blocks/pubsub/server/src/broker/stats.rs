@@ -1,4 +1,5 @@
-//! Statistics of shards and topics, in the types of the cluster API.
+//! Statistics of shards and topics, in the types of the cluster API. A *line* is the entry of one
+//! topic or consumer group in its lists.
 
 use std::collections::BTreeMap;
 
@@ -164,6 +165,7 @@ pub(super) fn absent_groups(
             } else {
                 ABSENT_AFTER_SECS
             };
+            // These RFC 3339 texts have one format, so they compare like the times.
             if oldest_at
                 .as_ref()
                 .is_none_or(|oldest| *oldest > rfc3339(Timestamp::from_secs(now.as_secs() - limit)))

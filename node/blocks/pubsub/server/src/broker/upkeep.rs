@@ -1,5 +1,6 @@
-//! One round of a shard's upkeep: refreshes its statistics, and retains or deletes what no group
-//! needs any more.
+//! One round of the periodic upkeep of a topic's shard: refreshes its statistics, and retains or
+//! deletes the events that no consumer group needs any more. `retention` in the core crate makes
+//! the plan.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,10 +32,11 @@ const ENDING_GROUP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// One round of upkeep, with the state of the shard's task at its start.
 pub(super) struct ShardUpkeep {
-    /// The groups that have a window.
+    /// The groups that have a window: the shard's task is delivering to them.
     pub opened: BTreeSet<String>,
     /// The groups that have a window or a subscriber.
     pub running: BTreeSet<String>,
+    /// The time since the shard's task began, or a group last lost its subscribers.
     pub watched_for: Duration,
 }
 
@@ -58,7 +60,7 @@ impl ShardUpkeep {
     /// Refreshes the shard's statistics, then plans and commits its retention.
     pub async fn run(self, log: &ShardLog) -> Result<UpkeepEnd, Error> {
         // During a restore, cursors and groups may still be missing. A plan from such rows would
-        // delete needed events.
+        // delete needed events, so check before the read. The statistics are refreshed either way.
         let may_delete = log.epoch.begin_work().map(drop);
 
         let shard = log.shard.clone();
@@ -157,7 +159,7 @@ async fn apply_plan(
     }
     ops.extend(plan.ops);
 
-    // A restore may have begun meanwhile.
+    // Check again, because a restore may have begun meanwhile.
     drop(log.epoch.begin_work()?);
     if !ops.is_empty() {
         log.commit(ops).await?;

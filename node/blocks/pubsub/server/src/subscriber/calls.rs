@@ -1,4 +1,6 @@
 //! Makes the call that delivers events to an app over HTTP or gRPC, to a stream, or to an actor.
+//! Every response or error becomes an `AppVerdict` for each event, so that `handler` can decide
+//! about retries without knowing the transport.
 //!
 //! Sources: Dapr's "Pub/sub API reference", and its file `appcallback.proto`.
 
@@ -56,7 +58,8 @@ pub struct PendingEvent {
     /// The position in the shard, or a random number for `pubsub.in-memory`.
     pub position: u64,
     pub revision: u64,
-    /// The name that identifies the group in the actor's mark.
+    /// The name of the consumer group in an actor's `EventMark`, by which the actor recognises an
+    /// event that it has handled. `None`: the group's own name.
     pub marks_name: Option<String>,
     /// The number of the next attempt, from 1.
     pub attempt: u32,
@@ -122,7 +125,9 @@ impl RepeatableCall for EventCall<'_> {
             (None, Some(timeout)) => tokio::time::timeout(timeout, self.send(first, trace))
                 .await
                 .unwrap_or_else(|_| {
-                    if let Some(executor) = self.executor.filter(|_| policy_timeout.is_some()) {
+                    if policy_timeout.is_some()
+                        && let Some(executor) = self.executor
+                    {
                         executor.record_timeout();
                     }
                     Err(AppVerdict::failure(CallTimeout(timeout).to_string()))
@@ -170,7 +175,8 @@ impl EventCall<'_> {
         }
 
         let stats = self.app.stats();
-        // Not the topic of the event: behind a wildcard, publishers choose that.
+        // Label by the subscription's topic. With a wildcard, publishers choose the topics of the
+        // events, so their number has no limit.
         let topic = &self.subscription.topic;
         let watches = self.events.iter().zip(traces).map(|(event, trace)| {
             stats.delivery(
@@ -186,11 +192,10 @@ impl EventCall<'_> {
     /// Returns the event's `source`, or an empty string if it is unknown. The envelope of a raw
     /// subscription is made by the node, so it is ignored.
     fn source(&self, event: &RoutedEvent<'_>) -> String {
-        event
-            .envelope
-            .text("source")
-            .filter(|_| !self.subscription.is_raw)
-            .unwrap_or_default()
+        if self.subscription.is_raw {
+            return String::new();
+        }
+        event.envelope.text("source").unwrap_or_default()
     }
 
     /// Sends the events to the stream or the app. An error is the verdict for all of them.
@@ -278,7 +283,10 @@ impl EventCall<'_> {
         if verdict == AppVerdict::Unavailable {
             watch.discard();
         } else {
-            watch.end(verdict.error().map_or(Ok(StatusCode::OK), Err));
+            watch.end(match verdict.error() {
+                Some(reason) => Err(reason),
+                None => Ok(StatusCode::OK),
+            });
         }
         verdict
     }
@@ -498,7 +506,7 @@ impl EventCall<'_> {
             r#type: text("type"),
             spec_version: text("specversion"),
             data_content_type: text("datacontenttype"),
-            // SDKs find the handler by this name, also if it ends with `*`. The extensions have the
+            // SDKs find the handler by this name, even if it ends with `*`. The extensions have the
             // event's topic.
             topic: self.subscription.topic.clone(),
             data,
@@ -520,9 +528,12 @@ impl EventCall<'_> {
         for (name, value) in
             delivery::forwarded_metadata(&event.pending.event.metadata).chain(node_headers)
         {
-            // A server of gRPC refuses the whole call for other characters.
+            // A gRPC server refuses the whole call if a header has unusual characters, so such
+            // headers are left out.
             let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-            if (!self.app.speaks_grpc() || value.is_ascii() && name.bytes().all(is_plain))
+            let is_allowed =
+                !self.app.speaks_grpc() || (value.is_ascii() && name.bytes().all(is_plain));
+            if is_allowed
                 && let (Ok(name), Ok(value)) = (
                     HeaderName::from_bytes(name.as_bytes()),
                     HeaderValue::from_str(value),

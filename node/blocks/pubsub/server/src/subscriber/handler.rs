@@ -1,7 +1,10 @@
 //! One subscription that the node serves, and one attempt to deliver its events.
 //!
-//! The handler never repeats an attempt. It says what must follow, and the owner of the shard
-//! stores that. So the user's retry policy and the broker's redelivery are one mechanism.
+//! The handler never repeats an attempt. It says what must follow, and the owner of the topic's
+//! shard stores that. So the user's retry policy and the broker's redelivery are one mechanism.
+//!
+//! Events that were in flight when the app crashed are tried *in isolation*, one at a time, to find
+//! the one that causes the crash (see `isolation`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -95,6 +98,7 @@ impl TopicHandler {
         }
     }
 
+    /// Whether this handler serves exactly these, and so can be kept when the table is rebuilt.
     pub fn is_for(
         &self,
         subscription: &TopicSubscription,
@@ -133,7 +137,8 @@ impl TopicHandler {
             .await?
             .ok()?;
 
-        // The stop of the actors waits for their turns.
+        // Events for actors are not counted, because a stopping node already waits for the turns of
+        // its actors.
         let in_flight = if self.subscription.actor.is_none() {
             self.parts.in_flight.try_acquire()
         } else {
@@ -249,11 +254,13 @@ impl TopicHandler {
             }
         }
 
+        // If the app has no handler because it no longer subscribes, give the events back.
         if verdicts.iter().any(is_handler_missing) && self.has_ended_after_refresh().await {
-            verdicts
-                .iter_mut()
-                .filter(|verdict| is_handler_missing(verdict))
-                .for_each(|verdict| *verdict = AppVerdict::Unavailable);
+            for verdict in &mut verdicts {
+                if is_handler_missing(verdict) {
+                    *verdict = AppVerdict::Unavailable;
+                }
+            }
         }
 
         let retry = executor.and_then(|executor| executor.rule.retry.as_ref());
@@ -317,7 +324,8 @@ impl TopicHandler {
         batches
     }
 
-    /// Finds the target of an event. Adds the steps that it takes on this thread to `inline_steps`.
+    /// Finds the target of an event. Adds the work done on this thread, in steps of a `WorkBudget`,
+    /// to `inline_steps`.
     async fn route<'a>(
         &self,
         index: usize,
@@ -325,6 +333,7 @@ impl TopicHandler {
         inline_steps: &mut u64,
     ) -> Result<RoutedEvent<'a>, AppVerdict> {
         let stored = &*pending.shard.topic.name;
+        // The stored name of the empty topic is the prefix that the component adds.
         let topic = stored
             .strip_prefix(self.component.stored_topic("").as_str())
             .unwrap_or(stored);
@@ -395,7 +404,9 @@ impl TopicHandler {
             let statuses: Vec<&str> = labels.map(|(process_status, _)| process_status).collect();
             self.parts.counts.record_batch(names, &statuses, elapsed);
         } else {
-            labels.for_each(|labels| self.parts.counts.record_event(names, labels, elapsed));
+            for event_labels in labels {
+                self.parts.counts.record_event(names, event_labels, elapsed);
+            }
         }
     }
 
@@ -415,6 +426,7 @@ impl TopicHandler {
             AppVerdict::Unusable(reason) => reason,
             AppVerdict::Failure(kind, reason) => {
                 let settings = &self.component.settings;
+                // `pubsub.in-memory` does not retry by default.
                 let max_attempts = settings
                     .max_attempts
                     .or(self.component.is_local.then_some(1));
@@ -457,7 +469,8 @@ impl TopicHandler {
         }
     }
 
-    /// Decides whether an unwanted event is dropped, parked, or becomes a dead letter.
+    /// Decides whether an unwanted event is dropped, parked (kept for an operator), or becomes a
+    /// dead letter.
     fn drop_outcome(&self, pending: &PendingEvent, cause: DropReason) -> DeliveryOutcome {
         let shard = &pending.shard;
         let position = pending.position;

@@ -1,13 +1,14 @@
-//! After a crash of the app, each event that was in flight is tried alone. If the app crashes
-//! again, that event is the cause.
+//! Finds the event that crashes an app, so that innocent events do not use up their attempts.
 //!
-//! The owners of the shards remember which events these are. Only the subscriber's node sees the
-//! events of all shards and topics, so it keeps them apart. Both waits have a limit, so that a
+//! After a crash, each event that was in flight is tried alone. If the app crashes again, that
+//! event is the cause. The owners of the shards remember which events are suspects, but only the
+//! subscriber's node sees the events of all shards and topics, so it keeps them apart. An isolated
+//! event waits for those in flight, and later ones wait for it. Both waits have a limit, so that a
 //! handler that hangs does not stop all others.
 //!
 //! A plain restart may interrupt thousands of events, and none of them is the cause. So isolation
-//! has a time budget. The events beyond it go together, and a crash takes none of their attempts.
-//! Such a crash lifts the budget.
+//! has a time budget. Once it is spent, the remaining suspects are delivered together. If the app
+//! then crashes, they lose no attempt, and the budget is lifted for a while.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the other events wait for an isolated one.
 const ISOLATION_TIMEOUT: Duration = Duration::from_secs(60);
-/// No further isolated attempt begins when they have taken this long together.
+/// The total time of isolated attempts after which no further one begins.
 const BUDGET: Duration = Duration::from_secs(10);
 /// The budget is full again after this time without an isolated attempt.
 const BUDGET_REFILL_DELAY: Duration = Duration::from_secs(60);
@@ -39,7 +40,7 @@ const MAX_CAUSES: usize = 4_096;
 pub enum CrashRole {
     /// Another event may be the cause.
     Suspect,
-    /// It has broken the connection alone, so each further crash counts for it.
+    /// It has broken the connection when tried alone, so each further crash costs it an attempt.
     Cause,
 }
 
@@ -129,6 +130,7 @@ impl IsolationGate {
         if let Ok(outcome) = in_time {
             return Some(outcome);
         }
+        // The attempt is slow: it continues, but no longer holds back the others.
         Some(attempt.await)
     }
 

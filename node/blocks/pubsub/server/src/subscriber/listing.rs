@@ -1,13 +1,13 @@
-//! Fetches the app's subscriptions: from each of its processes as soon as that is healthy, and
-//! again later.
+//! Fetches the app's list of subscriptions: from each of its processes as soon as that is healthy,
+//! and again later.
 //!
-//! The response also says which routes are closed to the ingress. If the app keeps failing, the
-//! routes last known count.
+//! The routes in the list are *closed* to the ingress, so that outside clients cannot post events
+//! to them. If the app keeps failing to give a list, the routes last known stay closed.
 //!
-//! A server that reloads its code keeps its port open, so the node sees no new process. It asks
-//! again if an event finds no handler. An app that has given a list is also asked after a broken
-//! connection, and regularly: the reload of an idle app leaves no sign. A later list replaces the
-//! subscriptions, but opens no route.
+//! A server that reloads its code keeps its port open, so the node sees no new process. The node
+//! therefore asks again if an event finds no handler. An app that has given a list is also asked
+//! after a broken connection, and regularly: the reload of an idle app leaves no sign. A later list
+//! replaces the subscriptions, but the earlier routes stay closed.
 
 use std::time::Duration;
 
@@ -31,13 +31,14 @@ use tokio::sync::watch;
 use crate::problems::SUBSCRIPTIONS_UNKNOWN;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// With more routes, only those of the first list and of the last one stay closed.
+/// How many closed routes accumulate across reloads. Beyond that, only those of the first list and
+/// of the latest one stay closed.
 const MAX_KEPT_ROUTES: usize = 10_000;
 /// The delay after a request without a response. It doubles with each further one.
 const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// An app keeps failing if it has given no list for this time. With quick errors, that is its third
-/// one.
+/// An app that has given no list for this long is reported as failing. If it responds with errors
+/// at once, that happens at the third request.
 const FAILING_AFTER: Duration = Duration::from_millis(2_500);
 /// The shortest delay before a missing handler or a broken connection triggers another request.
 pub const MIN_REFRESH_DELAY: Duration = Duration::from_secs(1);
@@ -94,7 +95,7 @@ impl ListRequests {
 }
 
 /// Calls `on_list` with each new list, and with `None` each time a process fails to give its first
-/// one. It never ends, because `app` keeps its own view open.
+/// one. It never ends, because `app` holds the sender of the watched view.
 pub async fn follow(
     app: &AppChannel,
     tasks: &Tasks,
@@ -229,10 +230,9 @@ async fn follow_reloads(
 /// refuses.
 fn routes_in(list: &ListedEntries) -> Vec<String> {
     list.iter()
-        .flat_map(|entry| {
-            entry
-                .as_ref()
-                .map_or_else(|refused| refused.paths.clone(), delivery_routes)
+        .flat_map(|entry| match entry {
+            Ok(subscription) => delivery_routes(subscription),
+            Err(refused) => refused.paths.clone(),
         })
         .collect()
 }

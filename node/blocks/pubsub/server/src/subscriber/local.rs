@@ -18,7 +18,7 @@ use super::handler::TopicHandler;
 
 /// The size of a queue in bytes. A larger event fills it alone.
 const QUEUE_BYTES: u32 = 16 << 20;
-/// The bytes that an event counts besides its content. This limits the number of events.
+/// The bytes charged for each event on top of its content, which limits the number of events.
 const EVENT_OVERHEAD_BYTES: u32 = 1 << 10;
 /// How long a publisher waits for capacity.
 const CAPACITY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,8 +54,8 @@ impl LocalQueue {
         )
     }
 
-    /// Queues an event. Returns `false` if the queue is full: immediately, or after ten seconds if
-    /// the publisher `should_wait`.
+    /// Queues an event. Returns `false` if the queue is full: immediately, or with `should_wait`
+    /// after ten seconds.
     pub async fn push(&self, pending: PendingEvent, should_wait: bool) -> bool {
         let metadata_bytes: usize = pending
             .event
@@ -182,8 +182,10 @@ impl QueuedEvents {
         let Some(next) = next else {
             return ended.count_dropped(self.unfinished.len());
         };
+        let should_wait = false;
         for pending in self.unfinished {
-            if !next.push(pending, false).await {
+            let is_queued = next.push(pending, should_wait).await;
+            if !is_queued {
                 ended.count_dropped(1);
             }
         }

@@ -16,7 +16,7 @@ pub struct DeliveryCounts {
 }
 
 impl DeliveryCounts {
-    /// Creates empty metrics for the components of `namespace`. The page shows them after
+    /// Creates empty metrics for the components of `namespace`. The metrics page shows them after
     /// [`DeliveryCounts::register`].
     pub fn new(spec: &MetricsSpec, namespace: &str) -> Self {
         let labels = [
@@ -26,6 +26,8 @@ impl DeliveryCounts {
             "process_status",
             "status",
         ];
+        // Batches have no `status`.
+        let batch_labels = &labels[..4];
         let batch_event_opts = Opts::new(
             "dapr_component_pubsub_ingress_bulk_event_count",
             "Events delivered in batches.",
@@ -37,9 +39,9 @@ impl DeliveryCounts {
             batches: latency_histogram(
                 spec,
                 "dapr_component_pubsub_ingress_bulk_latencies",
-                &labels[..4],
+                batch_labels,
             ),
-            batch_events: IntCounterVec::new(batch_event_opts, &labels[..4])
+            batch_events: IntCounterVec::new(batch_event_opts, batch_labels)
                 .expect("the names are valid"),
         }
     }

@@ -1,4 +1,7 @@
-//! Derives the offer that a node announces from a subscription and its component.
+//! Derives an offer from a subscription and its component.
+//!
+//! The node announces the offer to the owners of the topic's shards. It tells them how to deliver:
+//! for which consumer group, in what order, and how many calls at a time (the *window*).
 
 use std::time::Duration;
 
@@ -36,7 +39,8 @@ pub(super) fn build_offer(
         .unwrap_or(default_concurrency)
         .min(terms.max_calls)
         .clamp(1, MAX_CONCURRENCY);
-    // Other instances work at the same time, and a failed event holds no others back.
+    // Serial is weaker than ordered: this instance takes one event at a time, but other instances
+    // work meanwhile, and a failed event holds no others back.
     let is_serial =
         component.rules.is_serial && settings.concurrency.is_none() && subscription.actor.is_none();
     let is_ordered = window == 1 || terms.is_ordered;

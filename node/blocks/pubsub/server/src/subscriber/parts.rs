@@ -29,7 +29,9 @@ pub struct SubscriberParts {
     pub counts: DeliveryCounts,
     /// The deliveries whose responses a node waits for when it stops.
     pub in_flight: Arc<OpenCounter>,
+    /// Cancelled when the node begins to stop, and takes no more events.
     pub draining: CancellationToken,
+    /// Keeps events that may have crashed the app apart from all others.
     pub isolation: Arc<IsolationGate>,
     /// Requests to refresh the app's list, or `None` if the node does not fetch it.
     pub list_requests: Option<ListRequests>,
@@ -39,7 +41,7 @@ pub struct SubscriberParts {
 }
 
 impl SubscriberParts {
-    /// The key of a topic that the app names.
+    /// Returns the key under which the cluster stores what the app calls `topic`.
     pub fn topic_key(&self, component: &PubsubComponent, topic: &str) -> TopicKey {
         TopicKey::new(
             self.namespace.as_str(),

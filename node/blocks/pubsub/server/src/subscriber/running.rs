@@ -1,8 +1,8 @@
 //! The deliveries in flight on this node.
 //!
 //! The next owner of a shard does not know what the former one has sent, so it sends those events
-//! again. Such a delivery waits for the outcome of the first one, and the app does not get the
-//! event while its handler works.
+//! again. Such a delivery waits for the outcome of the first one, so that the app does not get the
+//! event again while its handler still works on it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,11 +15,13 @@ use tokio::sync::watch;
 /// Position, shard and group.
 type DeliveryKey = (u64, ShardKey, String);
 
-/// The events that wait for a slot or are in flight. The windows of the owners limit their number.
+/// The events that wait for a slot or are in flight. Their number is bounded, because each owner
+/// sends only a limited number at a time.
 #[derive(Default)]
 pub struct RunningDeliveries(Mutex<BTreeMap<DeliveryKey, AwaitedOutcome>>);
 
-/// The right to deliver an event. If it is dropped without an outcome, the event is given back.
+/// The right to deliver an event. If it is dropped without an outcome, the event is given back to
+/// the owner of its shard.
 pub struct DeliveryClaim {
     running: Arc<RunningDeliveries>,
     key: DeliveryKey,

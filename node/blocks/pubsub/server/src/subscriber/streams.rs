@@ -1,7 +1,7 @@
 //! The node's end of a streaming subscription.
 //!
 //! An app responds with the id of the CloudEvent. Publishers may give two events the same id, so a
-//! response belongs to the oldest open event with its id.
+//! response belongs to the oldest *open* (sent but unanswered) event with its id.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -15,7 +15,8 @@ use tokio_util::sync::CancellationToken;
 
 /// How many events wait for the connection.
 const MAX_UNSENT: usize = 16;
-/// This many streams may end at the same event. Each further end is a failed attempt.
+/// How many streams may end while the same event is open. Each further one costs that event an
+/// attempt.
 const TOLERATED_ENDS: usize = 3;
 /// How many ends of streams a node remembers.
 const MAX_RECORDED_ENDS: usize = 4_096;
@@ -75,7 +76,7 @@ impl TopicStream {
             let (sender, receiver) = oneshot::channel();
             {
                 let mut open = self.open.lock();
-                // These attempts have run out of time.
+                // Forget the attempts that have timed out.
                 open.retain(|(_, sender)| !sender.is_closed());
                 open.push((event.id.clone(), sender));
                 permit.send(event);
@@ -96,8 +97,9 @@ impl TopicStream {
     /// of attempts. Or it is larger than the SDK's limit for a message, which is 4 MiB by default.
     fn verdict_for_ended_stream(&self, id: &str, size: usize, is_isolated: bool) -> AppVerdict {
         let ends = self.ends.record(id);
-        // The earlier end was not in this process. A node that exits with its app would never count
-        // enough ends.
+        // An isolated event has been interrupted before. If this is its first end here, an earlier
+        // node process saw that. Fail it now: a node that exits with its app would never reach
+        // `TOLERATED_ENDS`.
         let is_new_here = ends == 1;
         if is_isolated && (is_new_here || ends > TOLERATED_ENDS) {
             return AppVerdict::failure(format!(
@@ -111,8 +113,9 @@ impl TopicStream {
     pub fn complete(&self, id: &str, verdict: AppVerdict) {
         let mut open = self.open.lock();
         if let Some(index) = open.iter().position(|(sent, _)| sent == id) {
-            // The attempt may have run out of time.
-            let _ = open.remove(index).1.send(verdict);
+            let (_, sender) = open.remove(index);
+            // Nobody receives the verdict if the attempt has timed out.
+            let _ = sender.send(verdict);
         }
     }
 }

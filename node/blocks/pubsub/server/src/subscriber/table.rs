@@ -1,4 +1,7 @@
 //! The table of the subscriptions that a node knows, and of those that it serves.
+//!
+//! Subscriptions come from resource files, from the list that the app returns, and from streams.
+//! `Subscriber` rebuilds the table when one of these changes.
 
 use std::sync::{Arc, Weak};
 
@@ -19,6 +22,7 @@ pub(super) const MAX_SUBSCRIPTIONS: usize = 1_000;
 pub(super) struct SubscriptionTable {
     /// The resources from which the table was built.
     pub(super) resources: Weak<Resources>,
+    /// The valid entries of the app's list.
     pub(super) programmatic: Vec<Arc<TopicSubscription>>,
     /// The entries of the app's list that have an error.
     pub(super) invalid: Vec<Problem>,

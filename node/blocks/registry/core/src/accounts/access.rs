@@ -1,4 +1,8 @@
-//! Authenticates the calling account, and checks that its domains and roles allow the call.
+//! Authenticates the account that calls the registry, and checks that its domains and roles allow
+//! the call.
+//!
+//! `scope` says which permission a request needs. A *grant* is the set of services for which the
+//! caller's roles give that permission: all, none, or those with certain labels.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +20,8 @@ use crate::request::RegistryRequest;
 use crate::response::Failure;
 use crate::settings::AccountSettings;
 
-/// The tables that decide what a token or the port of an engine allows.
+/// The tables that decide what a token allows, or the dedicated port of an engine (a tenant space,
+/// see `engines`).
 pub const ACCESS_TABLES: [RegistryTable; 4] = [
     RegistryTable::Account,
     RegistryTable::Role,
@@ -27,12 +32,10 @@ pub const ACCESS_TABLES: [RegistryTable; 4] = [
 /// Returns the caller's access rights, or refuses a call that they do not allow. Runs before every
 /// handler.
 pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Failure> {
-    let settings = call
-        .settings
-        .accounts
-        .as_ref()
-        .filter(|_| !call.request.is_internal);
-    let Some(settings) = settings else {
+    if call.request.is_internal {
+        return Ok(CallerAccess::default());
+    }
+    let Some(settings) = &call.settings.accounts else {
         return Ok(CallerAccess::default());
     };
 
@@ -171,6 +174,7 @@ fn authenticate(
     settings: &AccountSettings,
     draft: &Draft<'_>,
 ) -> Result<CallerAccount, Failure> {
+    // Only the catalogue, below `/pop`, accepts signatures.
     let may_sign =
         request.path.first().is_some_and(|root| root == "pop") && bare_token(request).is_none();
     let account = if may_sign && let Some(signature) = RequestSignature::from_request(request)? {

@@ -1,5 +1,5 @@
-//! Access keys, with which the SDKs of Alibaba Cloud sign their requests to the catalogue. They
-//! open no other API.
+//! Access keys, with which the SDKs of Alibaba Cloud sign their requests to the catalogue (the
+//! read-only listing of services). They open no other API.
 //!
 //! The keys are in the row of their account. So they are deleted with it, and backups treat them as
 //! secrets. The id of a key is the name of the account, a dot and a random part.
@@ -80,9 +80,9 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 fn managed_account(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<AccountRecord, Failure> {
     let name = call.parameter(1);
     let caller = call.access.caller.as_ref();
-    if !caller
-        .is_some_and(|caller| caller.name == name || caller.roles.iter().any(|role| role == ADMIN))
-    {
+    let may_manage = caller
+        .is_some_and(|caller| caller.name == name || caller.roles.iter().any(|role| role == ADMIN));
+    if !may_manage {
         let detail = "only an administrator can manage the access keys of another account";
         return Err(RegistryError::new(ErrorCode::Forbidden, detail).into());
     }

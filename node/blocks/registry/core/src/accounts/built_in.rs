@@ -25,12 +25,12 @@ pub fn create_root(password: &str, now: i64, draft: &mut Draft<'_>) -> Result<()
     const DEVELOPER_RESOURCES: [&str; 5] =
         ["config", "service", "governance", "ops", "service/schema"];
 
-    for (name, resources) in [(ADMIN, &["account", "role"][..]), (DEVELOPER, &[])] {
+    for (name, extra_kinds) in [(ADMIN, &["account", "role"][..]), (DEVELOPER, &[])] {
         if draft.get(&role_key(name))?.is_some() {
             continue;
         }
 
-        let kinds = resources.iter().chain(&DEVELOPER_RESOURCES);
+        let kinds = extra_kinds.iter().chain(&DEVELOPER_RESOURCES);
         let resources = kinds.map(|kind| PermittedResource {
             kind: (*kind).to_owned(),
             ..Default::default()

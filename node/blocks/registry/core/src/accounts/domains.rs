@@ -1,5 +1,6 @@
-//! The domains that an account may use. Its roles apply in every project of these domains, and in
-//! no other domain.
+//! The domains that an account may use. A domain is the upper level of a registry tenant, and
+//! contains projects. The account's roles apply in every project of these domains, and in no other
+//! domain.
 //!
 //! An administrator has every domain, because it could create an account for any of them.
 
@@ -36,9 +37,9 @@ pub(super) fn assign(
             "an account has at most {MAX_DOMAINS} domains"
         )));
     }
-    domains
-        .iter()
-        .try_for_each(|domain| validate::non_empty("domains", domain, MAX_TENANT_NAME))?;
+    for domain in &domains {
+        validate::non_empty("domains", domain, MAX_TENANT_NAME)?;
+    }
     if is_admin(account) && domains != [ALL_DOMAINS] {
         return Err(RegistryError::invalid(
             "an account with the role admin has every domain",

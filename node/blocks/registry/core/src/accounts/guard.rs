@@ -3,7 +3,7 @@
 //! The leader of the registry's group keeps one [`LoginGuard`] in memory. So a client has three
 //! more guesses after a change of the leader. For each request, the leader calls
 //! [`LoginGuard::add_locks`] before the handler runs, and [`LoginGuard::record`] with the
-//! [`LoginResult`] afterwards. So no lock is held while passwords are hashed. Guesses that run at
+//! [`LoginResult`] afterwards. So no mutex is held while passwords are hashed. Guesses that run at
 //! the same time are counted when they end.
 
 use std::collections::BTreeMap;
@@ -126,9 +126,9 @@ impl LoginGuard {
 
 /// Returns the address by which [`RegistryRequest::client`] names a client.
 ///
-/// `trusted_proxies` is the number of trusted proxies in front of the node. Each adds the address of its
+/// `trusted_proxies` is the number of proxies in front of the node. Each adds the address of its
 /// client to `X-Forwarded-For`. Addresses before these come from the client, and may be forged. For
-/// IPv6 the result is the network, because a client can choose any address in it.
+/// IPv6 the result is the /64 network, because a client can choose any address in it.
 pub fn client_address(peer: IpAddr, headers: &HeaderMap, trusted_proxies: usize) -> String {
     let forwarded = headers
         .get_all("x-forwarded-for")

@@ -1,4 +1,5 @@
-//! Password login (`POST /v4/token`) and password changes.
+//! Password login (`POST /v4/token`), password changes, and the list of lockouts. Each check of a
+//! password is reported to `guard`, which locks out clients that guess.
 
 use chrono::Duration;
 use serde::Serialize;
@@ -89,9 +90,10 @@ fn check_password(
         LoginResult::Wrong(key)
     });
 
-    Ok(account
-        .filter(|_| is_correct)
-        .ok_or_else(|| RegistryError::new(error_code, ""))?)
+    if is_correct && let Some(account) = account {
+        return Ok(account);
+    }
+    Err(RegistryError::new(error_code, "").into())
 }
 
 /// Changes a password and revokes the account's tokens: `POST /v4/accounts/{name}/password`.

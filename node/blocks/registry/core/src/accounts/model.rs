@@ -18,7 +18,7 @@ const MAX_BODY: usize = 64 * 1024;
 /// The maximum length of the name of an account or a role, in characters.
 pub const MAX_NAME: usize = 64;
 
-/// The names of all fields in the bodies of requests.
+/// The names of all fields in the bodies of requests, which `json::read` accepts in any case.
 const FIELD_NAMES: [&str; 14] = [
     "id",
     "name",

@@ -13,7 +13,7 @@ use crate::request::{RegistryRequest, Verb};
 /// The maximum length of a password. Longer ones are neither set nor hashed.
 const MAX_LENGTH: usize = 32;
 
-/// A hash that matches no password. It costs as much as the others.
+/// A hash that matches no password. Checking it takes as long as checking a real one.
 const NO_PASSWORD: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 const _: () = assert!(
     Params::DEFAULT_M_COST == 19_456 && Params::DEFAULT_T_COST == 2 && Params::DEFAULT_P_COST == 1

@@ -54,6 +54,7 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// `GET /v4/roles`
 pub fn list(_: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let key = all_roles();
+    // The rows are already the JSON of the response, so they are joined without parsing.
     let roles: Vec<&[u8]> = draft.scan_raw(&key).collect();
     let head = format!("{{\"total\":{},\"data\":[", roles.len());
     Ok(HandlerResponse::json_text(

@@ -6,6 +6,9 @@
 //!
 //! A request that stores a name is parsed by the same function that its handler uses, so the check
 //! sees exactly what will be stored, including defaults.
+//!
+//! A role can be limited to services with certain *labels*: environment, app and name. The
+//! functions named `*_targets` return the labels of the services that a request touches.
 
 use serde::Deserialize;
 
@@ -42,9 +45,11 @@ type FindServices = fn(&Call<'_>, &Draft<'_>) -> Result<Vec<ServiceLabels>, Fail
 /// How much of a resource type a request touches.
 #[derive(Debug)]
 pub enum ScopeReach {
+    /// All of it, so a permission that is limited by labels is not enough.
     Whole,
     /// The handler leaves out the services that the caller does not see.
     Listed,
+    /// The caller needs the verb for each of these services.
     Services(FindServices),
     /// A registration, for which the caller also needs `update`: it replaces instances and serves
     /// as their heartbeat.
@@ -299,7 +304,7 @@ fn existence_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLa
 }
 
 /// Returns the services that `GET /instances` looks up. A lookup always uses the consumer's
-/// environment, even if the request names another one.
+/// environment, even if the request names a different one.
 fn discovery_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
     let query = |name| call.request.query(name).unwrap_or_default().to_owned();
     let key = ServiceKey {
@@ -327,7 +332,8 @@ fn with_consumer_environment(
 }
 
 fn creation_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
-    touched_by_creation(call, services::parse_create_body(call)?.0, draft)
+    let (service, ..) = services::parse_create_body(call)?;
+    touched_by_creation(call, service, draft)
 }
 
 /// Returns the services that a Nacos call affects. A registration also creates the service.
@@ -339,9 +345,10 @@ fn nacos_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels
         ..MicroService::default()
     };
 
-    match call.request.verb == Some(Verb::Post) {
-        true => touched_by_creation(call, service, draft),
-        false => Ok(vec![ServiceLabels::from_service(&service)]),
+    if call.request.verb == Some(Verb::Post) {
+        touched_by_creation(call, service, draft)
+    } else {
+        Ok(vec![ServiceLabels::from_service(&service)])
     }
 }
 
@@ -352,7 +359,7 @@ fn touched_by_creation(
     draft: &Draft<'_>,
 ) -> Result<Vec<ServiceLabels>, Failure> {
     let mut touched = vec![ServiceLabels::from_service(&service)];
-    // A service that exists keeps its id and its alias.
+    // A service that exists keeps its id and its alias, so registering it again touches no other.
     if draft
         .revision(&call.tenant.service_name(VersionKey::for_service(&service)))
         .is_some()
@@ -379,7 +386,7 @@ fn touched_by_creation(
             draft,
         )?);
     }
-    // A name shadows the same alias of another service.
+    // A name takes precedence over an equal alias, so it would take that service's calls.
     let key = ServiceKey {
         environment,
         app_id,
@@ -401,6 +408,7 @@ fn touched_by_creation(
     Ok(touched.into_iter().flat_map(in_every_environment).collect())
 }
 
+/// The part of a batch deletion's body that names services.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct BatchDeletionBody {
@@ -415,6 +423,7 @@ fn deletion_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLab
         .collect()
 }
 
+/// The part of a batch heartbeat's body that names services.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct BatchHeartbeatBody {
@@ -429,6 +438,7 @@ fn heartbeat_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLa
         .collect()
 }
 
+/// The part of a batch discovery's body that names services.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct BatchDiscoveryBody {

@@ -29,6 +29,7 @@ pub struct RequestSignature<'r> {
     pub key_id: &'r str,
     request: &'r RegistryRequest,
     version: SignatureVersion<'r>,
+    /// The HMAC that the client has sent.
     tag: Vec<u8>,
 }
 
@@ -47,6 +48,7 @@ impl<'r> RequestSignature<'r> {
         let signature = match authorization {
             Some(("acs", credentials)) => Self::parse_v2(request, credentials),
             Some((V3_ALGORITHM, credentials)) => Self::parse_v3(request, credentials),
+            // An unsupported algorithm of the same family is a wrong signature, not a token.
             Some((algorithm, _)) if algorithm.starts_with("ACS") => None,
             Some(_) | None => return Ok(None),
         };
@@ -74,7 +76,8 @@ impl<'r> RequestSignature<'r> {
         };
         let names = field("SignedHeaders=")?;
         let signed_headers: Vec<&str> = names.split(';').collect();
-        // Each header counts once, so the signed text is not much longer than the request.
+        // Strictly sorted names rule out repeated headers, which could make the text to sign much
+        // longer than the request.
         let is_canonical = !names.contains(char::is_uppercase)
             && signed_headers.is_sorted_by(|name, next| name < next);
         if !is_canonical || !signed_headers.contains(&V3_DATE) {

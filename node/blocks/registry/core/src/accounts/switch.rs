@@ -1,5 +1,5 @@
-//! Switches accounts on and off. They are on as long as the cluster has a secret for signing
-//! tokens.
+//! Switches the registry's accounts on and off. They are on as long as the cluster has a secret for
+//! signing tokens.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The endpoints that create, read, update and delete accounts.
+//! The endpoints that create, read, update and delete the accounts of the registry.
 
 use serde::{Deserialize, Serialize};
 
@@ -154,7 +154,7 @@ fn insert_account(
         id: if id.is_empty() { draft.new_id() } else { id },
         name,
         roles,
-        // The clients of ServiceComb name no domains.
+        // The clients of ServiceComb name no domains, so default to that of the request.
         domains: vec![call.tenant.domain.clone()],
         status: if status.is_empty() {
             "active".to_owned()
@@ -163,8 +163,8 @@ fn insert_account(
         },
         create_time: now.clone(),
         update_time: now,
-        // An account without a password needs a stamp, too: a deleted account may have had the same
-        // name and id.
+        // Even an account without a password needs a fresh stamp. Otherwise the tokens of a deleted
+        // account with the same name and id could be valid for it.
         token_stamp: draft.new_id(),
         password_hash: String::new(),
         access_keys: Vec::new(),

@@ -1,4 +1,5 @@
-//! `describeAppServiceDetail`: a service with its methods.
+//! The catalogue's `describeAppServiceDetail`: one service with its methods, in the shape of the
+//! API of Alibaba's Serverless App Engine (SAE).
 
 use std::collections::BTreeSet;
 
@@ -97,7 +98,8 @@ fn describe(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<ServiceDetail, Cat
         }
     }
 
-    // The name of a Dubbo provider finds its interface, if it has only one.
+    // An entry with exactly this name wins. Otherwise the name is that of a Dubbo provider, which
+    // is unambiguous only if it has one interface.
     let is_named = |entry: &CatalogueEntry| name == Some(entry.name());
     if candidates.iter().any(|(entry, _)| is_named(entry)) {
         candidates.retain(|(entry, _)| is_named(entry));
@@ -148,7 +150,7 @@ fn build_detail(
     if methods.is_empty()
         && let Some(hint) = warnings.last()
     {
-        // The SDKs drop `Warnings`, which they do not know.
+        // The SDKs drop the unknown field `Warnings`, so repeat the reason in the metadata.
         properties.insert("callboard.hint".to_owned(), hint.clone());
     }
 

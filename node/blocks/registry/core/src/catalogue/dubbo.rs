@@ -1,4 +1,4 @@
-//! Dubbo providers that register with Nacos.
+//! Finds the interfaces and methods of Dubbo providers that register with Nacos, for the catalogue.
 //!
 //! A provider registers each interface as `providers:interface:version:group`, or its application
 //! under its name, or both. It publishes the definition of each interface as the configuration
@@ -162,6 +162,7 @@ impl<'f> InterfaceFinder<'f> {
                 .first()
                 .and_then(|instance| instance.properties.get("application"));
             let application = running_application.or_else(|| index.publishers.get(key));
+            // Without instances, leave the interface to its application's service, if there is one.
             if !instances.is_empty()
                 || self
                     .sibling(service, application.map_or("", String::as_str))?

@@ -1,4 +1,8 @@
-//! Services of the registry, as the catalogue shows them.
+//! Turns the services of the registry into the *entries* that the catalogue shows.
+//!
+//! The catalogue imitates Alibaba's Serverless App Engine (SAE), where each Dubbo interface counts
+//! as a service. So one registered service may give many entries. A *contract* is a stored
+//! description of a service's API.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,9 +85,10 @@ fn read_all<'d>(
                 && !service.service_name.starts_with(CONSUMER_PREFIX)
         };
         let service = draft.peek(&tenant.service(&service_id))?.filter(is_visible);
-        service.map_or(Ok(Vec::new()), |service| {
-            CatalogueEntry::read(&tenant, &Rc::new(service), &finder, draft)
-        })
+        match service {
+            Some(service) => CatalogueEntry::read(&tenant, &Rc::new(service), &finder, draft),
+            None => Ok(Vec::new()),
+        }
     };
 
     Ok(ids.into_iter().map(read).flat_map(|entries| match entries {
@@ -118,14 +123,14 @@ impl CatalogueEntry {
             match (dubbo, existing) {
                 (None, _) => plain_contracts.push(contract),
                 (Some(dubbo), None) => entries.push(entry(vec![contract], Some(dubbo))),
-                // Without their names, interfaces cannot be told apart.
+                // Interfaces without a name cannot be told apart, so they share an entry.
                 (
                     Some(DubboService {
                         interface: None, ..
                     }),
                     Some(index),
                 ) => entries[index].contracts.push(contract),
-                // The provider serves the same interface with a different protocol.
+                // The same interface over a different protocol: the first contract is enough.
                 (Some(_), Some(_)) => {}
             }
         }
@@ -277,21 +282,22 @@ impl CatalogueEntry {
         &self,
         instance: Option<&MicroServiceInstance>,
     ) -> BTreeMap<String, String> {
-        // A client of Nacos gives its service no properties.
-        let service_properties = self
-            .service
-            .properties
-            .iter()
-            .filter(|_| !self.service.is_from_nacos());
-        let instance_properties = instance
-            .into_iter()
-            .flat_map(|instance| &instance.properties);
+        let mut properties = BTreeMap::new();
+        // A client of Nacos gives its service no properties, so any that it has are internal.
+        if !self.service.is_from_nacos() {
+            for (name, value) in &self.service.properties {
+                properties.insert(name.clone(), value.clone());
+            }
+        }
 
-        let all = service_properties.chain(
-            instance_properties.filter(|(name, _)| !name.starts_with(RESERVED_PROPERTY_PREFIX)),
-        );
-        all.map(|(name, value)| (name.clone(), value.clone()))
-            .collect()
+        if let Some(instance) = instance {
+            for (name, value) in &instance.properties {
+                if !name.starts_with(RESERVED_PROPERTY_PREFIX) {
+                    properties.insert(name.clone(), value.clone());
+                }
+            }
+        }
+        properties
     }
 }
 
@@ -345,7 +351,7 @@ impl Deployment {
     }
 }
 
-/// An address such as `rest://10.0.0.1:8080?sslEnabled=true`, also without the slashes.
+/// An address such as `rest://10.0.0.1:8080?sslEnabled=true`. The slashes are optional.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Endpoint<'e> {
     scheme: &'e str,

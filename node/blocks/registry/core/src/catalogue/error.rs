@@ -1,4 +1,5 @@
-//! The errors of the catalogue API, with the codes and texts that clients of the SAE know.
+//! The errors of the catalogue API, with the codes and texts that clients of Alibaba's Serverless
+//! App Engine (SAE) know.
 
 use http::StatusCode;
 

@@ -1,4 +1,5 @@
-//! `describeApplicationInstances`: the instances of one service of an application.
+//! The catalogue's `describeApplicationInstances`: the instances of one service of an application.
+//! The API is that of Alibaba's Serverless App Engine, so it presents instances as containers.
 
 use std::collections::BTreeMap;
 
@@ -88,6 +89,7 @@ fn instance_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<InstancePage, Cat
             );
         }
     }
+    // A name may exist in several environments. Show that of the highest-ranked service.
     let (_, best_environment) = services
         .values()
         .max()

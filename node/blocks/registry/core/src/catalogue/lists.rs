@@ -1,4 +1,5 @@
-//! `listAppServices` and the older `listAppServicesPage`.
+//! The catalogue's lists of services: `listAppServices` and the older `listAppServicesPage`, as in
+//! the API of Alibaba's Serverless App Engine (SAE).
 
 use std::collections::BTreeMap;
 
@@ -112,8 +113,11 @@ fn select_page(
     is_match: impl Fn(&CatalogueEntry) -> bool,
     page: Page,
 ) -> Result<Vec<CatalogueEntry>, Failure> {
-    page.slice(entries.filter(|entry| entry.as_ref().map_or(true, &is_match)))
-        .collect()
+    let is_match_or_error = |entry: &Result<CatalogueEntry, Failure>| match entry {
+        Ok(entry) => is_match(entry),
+        Err(_) => true,
+    };
+    page.slice(entries.filter(is_match_or_error)).collect()
 }
 
 /// Parses a namespace as a tenant: `domain:project`, or `domain` for the project `default`.

@@ -12,13 +12,14 @@ const MAX_PARTS: usize = 16;
 /// itself.
 pub fn nest(properties: &BTreeMap<String, String>) -> Value {
     let mut nested = Map::new();
-    // A name comes before the longer ones that begin with it.
+    // In sorted order a prefix comes first, so it is in place when a longer name conflicts with it.
     for (name, value) in properties {
         let parts: Vec<&str> = name.split('.').take(MAX_PARTS + 1).collect();
-        let valid = parts.len() <= MAX_PARTS && parts.iter().all(|part| !part.is_empty());
-        match valid.then(|| nested_slot(&mut nested, &parts)).flatten() {
-            Some(slot) => *slot = value.clone().into(),
-            None => drop(nested.insert(name.clone(), value.clone().into())),
+        let can_nest = parts.len() <= MAX_PARTS && parts.iter().all(|part| !part.is_empty());
+        if can_nest && let Some(slot) = nested_slot(&mut nested, &parts) {
+            *slot = value.clone().into();
+        } else {
+            nested.insert(name.clone(), value.clone().into());
         }
     }
 

@@ -1,4 +1,8 @@
-//! The methods of a service: from its contracts, and from a running instance.
+//! Collects the methods that the catalogue shows for a service.
+//!
+//! They come from its *uploaded* contracts (API descriptions such as OpenAPI), and are *learned*
+//! from documents that a running instance serves. Either source may lack names or methods, so they
+//! are merged.
 
 use super::dubbo;
 use super::entries::{CatalogueEntry, DUBBO, Deployment};
@@ -67,10 +71,9 @@ pub fn for_entry(
     let mut methods = merged.paired;
     methods.extend(merged.only_named);
     if let Some(context_path) = contract::context_path(&entry.properties(deployment)) {
-        methods
-            .iter_mut()
-            .flat_map(|method| &mut method.paths)
-            .for_each(|path| path.insert_str(0, &context_path));
+        for path in methods.iter_mut().flat_map(|method| &mut method.paths) {
+            path.insert_str(0, &context_path);
+        }
     }
     methods.extend(merged.only_described);
 
@@ -97,7 +100,8 @@ fn missing_methods_hint(entry: &CatalogueEntry) -> String {
     format!("{MISSING_METHODS_HINT}. {setting}. Other apps can serve /openapi.json")
 }
 
-/// Replaces false names in the uploaded methods with the names that an instance reported.
+/// Replaces names that a generator has invented for the uploaded methods with the names that an
+/// instance reported.
 fn correct_names(
     uploaded: Vec<(&str, ServiceMethod)>,
     reported: Vec<ServiceMethod>,
@@ -134,7 +138,8 @@ fn uploaded_methods<'e>(
         let key = contract::methods_key(digest);
         let derived = match draft.get_large(&key) {
             Ok(Some(derived)) => derived,
-            // The contract has been deleted, and the other rows of this node are older.
+            // The contract has been deleted, but this node still lists it. Report its row as
+            // missing, so that the handler runs again.
             Ok(None) => {
                 missing_rows.push(key.bytes().clone());
                 continue;

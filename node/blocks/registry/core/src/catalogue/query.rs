@@ -1,5 +1,5 @@
-//! Reads the query parameters of requests. Parameters that an operation does not use are ignored,
-//! because clients add some to sign their requests.
+//! Reads the query parameters of catalogue requests. Parameters that an operation does not use are
+//! ignored, because clients add some to sign their requests.
 
 use std::ops::RangeInclusive;
 
@@ -32,7 +32,7 @@ pub fn application(
     let namespace = optional(call, "NacosNamespaceId").unwrap_or_default();
     let domain = call.access.resolve_domain(namespace_to_domain(namespace));
 
-    // An application of ServiceComb may have the name `DEFAULT_GROUP` itself.
+    // Try the literal name first: a ServiceComb application may itself be called `DEFAULT_GROUP`.
     for name in [app_id, group_to_application(app_id)] {
         if let Some(application) = Application::find(name, domain, draft)? {
             return Ok(application);

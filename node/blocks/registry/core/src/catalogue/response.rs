@@ -1,4 +1,5 @@
-//! The envelope of all catalogue responses, as JSON or XML.
+//! The envelope of all catalogue responses, as JSON or XML. It is the one that the SDKs for
+//! Alibaba's Serverless App Engine (SAE) expect.
 
 use http::StatusCode;
 use http::header::{ALLOW, HeaderValue};
@@ -15,7 +16,9 @@ const XML: HeaderValue = HeaderValue::from_static("application/xml; charset=UTF-
 
 /// Why an operation has no result.
 pub enum CatalogueFailure {
+    /// An error of this API, which the client gets in the envelope.
     Error(CatalogueError),
+    /// A failure that all registry APIs share. It is passed on as it is.
     Failure(Failure),
 }
 
@@ -43,7 +46,7 @@ struct Success<D> {
     success: bool,
 }
 
-/// The body of an error. It has the fields of both the original service and its gateway, because
+/// The body of an error. It has the fields of both SAE and its gateway, because
 /// clients read either.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -122,17 +125,14 @@ pub fn convert_failure(request: &RegistryRequest, failure: Failure) -> Failure {
         StatusCode::FORBIDDEN => CatalogueError::NoPermission,
         StatusCode::NOT_FOUND => CatalogueError::ApiNotFound,
         StatusCode::METHOD_NOT_ALLOWED => CatalogueError::UnsupportedMethod,
-        // The errors of the handlers have other codes.
+        // Any other status comes from a handler, and is already in this API's format.
         _ => return Failure::Response(response),
     };
 
     let mut converted = refuse(request, &error);
-    converted.headers.extend(
-        response
-            .headers
-            .get(ALLOW)
-            .map(|allowed| (ALLOW, allowed.clone())),
-    );
+    if let Some(allowed) = response.headers.get(ALLOW) {
+        converted.headers.insert(ALLOW, allowed.clone());
+    }
     Failure::Response(Box::new(converted))
 }
 

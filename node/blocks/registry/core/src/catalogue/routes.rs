@@ -1,4 +1,4 @@
-//! The endpoints of this API, and the node at which each handler runs.
+//! The endpoints of the catalogue API, and the node at which each handler runs.
 
 use super::{detail, instances, lists};
 use crate::call::{Route, RunsAt};

@@ -1,4 +1,5 @@
-//! Writes responses as XML: a field is an element, and a list repeats the element of its field.
+//! Writes the catalogue's responses as XML: a field is an element, and a list repeats the element
+//! of its field.
 
 use serde_json::Value;
 use uppsala::XmlWriter;
@@ -15,12 +16,16 @@ pub fn document(root: &str, value: &Value) -> Vec<u8> {
 /// recursion.
 fn write(writer: &mut XmlWriter, name: &str, value: &Value) {
     match value {
-        Value::Array(values) => values.iter().for_each(|value| write(writer, name, value)),
+        Value::Array(values) => {
+            for value in values {
+                write(writer, name, value);
+            }
+        }
         Value::Object(fields) => {
             element(writer, name, |writer| {
-                fields
-                    .iter()
-                    .for_each(|(name, value)| write(writer, name, value))
+                for (name, value) in fields {
+                    write(writer, name, value);
+                }
             });
         }
         Value::String(text) => element(writer, name, |writer| writer.raw(&escape(text))),

@@ -1,4 +1,5 @@
-//! Writes the contract of an app as Java Chassis 3 needs it to call the app.
+//! Writes the contract of an app as Java Chassis 3, the client framework of ServiceComb, needs it
+//! to call the app.
 //!
 //! The chassis (version 3.3.0) refuses a whole contract for one operation that it cannot read. It
 //! needs OpenAPI 3.0, a unique `operationId`, an `x-name` on each body, numbers as status codes,
@@ -42,9 +43,10 @@ impl<'a> ContractReader<'a> {
                     name
                 }
                 .to_owned();
-                while !ids.insert(id.clone()) {
+                while ids.contains(&id) {
                     id = format!("{id}_{}", ids.len());
                 }
+                ids.insert(id.clone());
 
                 let mut converted = self.chassis_operation(item, operation);
                 converted["operationId"] = id.into();
@@ -84,7 +86,7 @@ impl<'a> ContractReader<'a> {
                     converted["requestBody"] = self.chassis_body(name, JSON, schema);
                 }
                 "formData" => {
-                    drop(form.insert(name.to_owned(), self.plain_schema(schema, MAX_LIST_DEPTH)))
+                    form.insert(name.to_owned(), self.plain_schema(schema, MAX_LIST_DEPTH));
                 }
                 location @ ("path" | "query" | "header" | "cookie") => {
                     let schema = self.plain_schema(schema, MAX_LIST_DEPTH);
@@ -105,11 +107,11 @@ impl<'a> ContractReader<'a> {
         }
 
         if !form.is_empty() {
-            let [with_files, plain] = FORM_MEDIA_TYPES;
+            let [with_files, without_files] = FORM_MEDIA_TYPES;
             let media = if form.values().any(|field| field["format"] == "binary") {
                 with_files
             } else {
-                plain
+                without_files
             };
             converted["requestBody"] =
                 json!({"content": {media: {"schema": {"type": "object", "properties": form}}}});
@@ -159,7 +161,7 @@ impl<'a> ContractReader<'a> {
         let mut response = json!({"description": "success"});
         if let Some((media, schema)) = self.success_response(operation).and_then(response_content) {
             let schema = self.plain_schema(schema, MAX_LIST_DEPTH);
-            // Spring sends a string without quotes.
+            // Spring sends a string without quotes, so it must be read as text and not as JSON.
             let media = if media == TEXT || (media == "*/*" && schema["type"] == "string") {
                 TEXT
             } else {

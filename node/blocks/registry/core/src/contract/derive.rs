@@ -1,4 +1,5 @@
-//! Reads a contract, and chooses the rules of its format.
+//! The entry point for deriving methods from a contract. It detects whether the text is a Dubbo
+//! URL, a Dubbo definition, or Swagger or OpenAPI.
 
 use callboard_util::work::WorkBudget;
 
@@ -9,9 +10,8 @@ use crate::document;
 
 /// Derives the methods of a contract.
 ///
-///  The same text always gives the same methods. A text that cannot be
-/// read has none, and a warning says why. The result is complete only if [`WorkBudget::check`]
-/// passes afterwards.
+/// The same text always gives the same methods. A text that cannot be read has none, and a warning
+/// says why. The result is complete only if [`WorkBudget::check`] passes afterwards.
 pub fn derive(text: &str, budget: &WorkBudget) -> ContractMethods {
     if let Some(provided) = dubbo::parse_url(text) {
         return provided;

@@ -1,8 +1,9 @@
-//! The documents in which frameworks describe their apps, and where an instance serves them.
+//! The documents in which frameworks describe their apps, and where an instance serves them. A node
+//! fetches them to learn a service's methods.
 //!
 //! The properties of an instance can move the documents, with the names that Spring Cloud Alibaba
-//! and Spring Boot Admin use. Clients control these properties, so they can change neither the host
-//! nor the end of a path.
+//! and Spring Boot Admin use. Clients control these properties, so they must not steer the node to
+//! an arbitrary URL: they can change neither the host nor the end of a path.
 
 use std::collections::BTreeMap;
 
@@ -116,11 +117,11 @@ impl DocumentLocations {
 
     /// The URL of the document.
     pub fn url(&self, kind: ContractDocument) -> String {
-        let management = self
-            .management
-            .as_ref()
-            .filter(|_| self.is_at_management_port(kind));
-        format!("{}{}", management.unwrap_or(&self.origin), self.path(kind))
+        let origin = match &self.management {
+            Some(management) if self.is_at_management_port(kind) => management,
+            Some(_) | None => &self.origin,
+        };
+        format!("{}{}", origin, self.path(kind))
     }
 }
 

@@ -9,8 +9,8 @@ use super::methods::{ContractMethods, DubboService, MethodParameter, ServiceMeth
 use super::parameters::MAX_PARAMETERS;
 use super::reader::{ContractReader, MethodsTooLarge, text, text_or_empty};
 
-/// The maximum length of a label, in bytes. Every node keeps the labels of a service in memory, so
-/// longer ones are left out.
+/// The maximum length of a label (interface, application, group or version), in bytes. Every node
+/// keeps the labels of a service in memory, so longer ones are left out.
 const MAX_LABEL: usize = 256;
 
 /// Reads the service of a Dubbo definition. Returns `None` for any other document.
@@ -53,11 +53,9 @@ pub fn parse_url(url: &str) -> Option<ContractMethods> {
 
 /// Reads the metadata of an instance in Nacos, which has the parameters of the provider's URL.
 pub fn parse_dubbo_metadata(metadata: &BTreeMap<String, String>) -> Option<ContractMethods> {
-    from_parameters(
-        |name| metadata.get(name).cloned(),
-        "",
-        metadata.values().map(String::len).sum(),
-    )
+    let no_address = "";
+    let length = metadata.values().map(String::len).sum();
+    from_parameters(|name| metadata.get(name).cloned(), no_address, length)
 }
 
 /// Derives methods from the parameters of a provider's URL, which is `length` bytes long.
@@ -75,6 +73,7 @@ fn from_parameters(
             .filter(is_label)
     };
     let interface = label("interface").or_else(from_path)?;
+    // With neither of these parameters, the URL is not that of a Dubbo provider.
     let names = parameter("methods").or_else(|| parameter("interface").map(|_| String::new()))?;
 
     let no_document = Value::Null;
@@ -90,9 +89,13 @@ fn from_parameters(
         .split(',')
         .filter(|name| !["", "*"].contains(name))
         .map(method);
-    let mut methods: Vec<ServiceMethod> = candidates
-        .take_while(|method| reader.spend(method).is_ok())
-        .collect();
+    let mut methods: Vec<ServiceMethod> = Vec::new();
+    for candidate in candidates {
+        if reader.spend(&candidate).is_err() {
+            break;
+        }
+        methods.push(candidate);
+    }
     methods.sort_by(|left, right| left.name.cmp(&right.name));
 
     let [application, group, version] = ["application", "group", "version"].map(label);

@@ -1,4 +1,5 @@
-//! Maps schemas to Java types.
+//! Maps the schemas of Swagger and OpenAPI to Java types, because the catalogue shows methods with
+//! Java signatures.
 
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
@@ -72,6 +73,7 @@ impl<'a> ContractReader<'a> {
         let last = text(reference, "$ref")
             .and_then(|path| path.rsplit(['/', '#']).next())
             .unwrap_or_default();
+        // `~1` and `~0` are the escapes of JSON Pointer (RFC 6901).
         let name = percent_decode_str(last)
             .decode_utf8_lossy()
             .replace("~1", "/")

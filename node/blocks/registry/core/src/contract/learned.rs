@@ -1,8 +1,9 @@
 //! Contracts that a node fetches from running instances.
 //!
-//! They are never stored in the registry. The catalogue reads one like a large row, whose key names
-//! the instances to query ([`ContractQuery`]). The node then fetches the documents of common
-//! frameworks from them ([`ContractDocument`]), and parses the responses ([`LearnedContract`]).
+//! They are never stored in the registry. The catalogue reads one like a *large row*, which the
+//! node must fetch before the handler can finish. Its key names the instances to query
+//! ([`ContractQuery`]). The node then fetches the documents of common frameworks from them
+//! ([`ContractDocument`]), and parses the responses ([`LearnedContract`]).
 
 use std::collections::BTreeMap;
 
@@ -188,8 +189,8 @@ impl LearnedContract {
             only_described: mut described,
         } = pair_methods(self.described, self.handlers);
         handlers.extend(only_named);
-        // Spring lists all its handlers. So a further method without a class is one of them under
-        // another path.
+        // Spring lists all its handlers. So an unpaired method without a class only duplicates one
+        // of them under a different path, and is dropped.
         described.retain(|method| handlers.is_empty() || !method.controller.is_empty());
 
         let has_methods = !handlers.is_empty() || !described.is_empty();

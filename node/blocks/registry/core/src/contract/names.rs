@@ -14,15 +14,15 @@ const MAX_METHODS_PER_PATH: usize = 16;
 /// How many segments a context path may have.
 const MAX_CONTEXT_DEPTH: usize = 4;
 
-/// Removes names that a generator invented. Returns whether the method lacks a name because
-/// of its contract.
+/// Removes names that a generator invented. Returns whether the method now lacks its own name or
+/// that of its class.
 ///
 /// Spring Cloud Huawei writes the path in place of the method's name. springdoc writes the tag
 /// `stock-controller` in place of the class, and numbers methods of the same name.
 pub fn clear_generated_names(method: &mut ServiceMethod) -> bool {
     if method.name.is_empty() || method.name.starts_with('/') {
         method.name.clear();
-        // A class with a package is not a tag.
+        // Without a package, the controller is only an OpenAPI tag and not a class.
         if !method.controller.contains('.') {
             method.controller.clear();
         }
@@ -54,6 +54,7 @@ pub struct PairedMethods {
 ///
 /// Strings are moved rather than copied, so the result is no larger than the two lists.
 pub fn pair_methods(described: Vec<ServiceMethod>, named: Vec<ServiceMethod>) -> PairedMethods {
+    // Each described method, and whether it has been paired.
     let mut by_path: BTreeMap<String, Vec<(ServiceMethod, bool)>> = BTreeMap::new();
     let context_path = infer_context_path(&described, &named).to_owned();
     for method in described {
@@ -111,13 +112,16 @@ fn infer_context_path<'d>(described: &'d [ServiceMethod], named: &[ServiceMethod
         .flat_map(|method| &method.paths)
         .map(String::as_str)
         .collect();
+    // Gives `None` if a described path lacks the prefix.
     let count_matches = |context: &str| -> Option<usize> {
-        let suffixes = described
-            .iter()
-            .map(|method| first_path(method).strip_prefix(context));
-        suffixes
-            .map(|suffix| Some(usize::from(named_paths.contains(suffix?))))
-            .sum()
+        let mut count = 0;
+        for method in described {
+            let suffix = first_path(method).strip_prefix(context)?;
+            if named_paths.contains(suffix) {
+                count += 1;
+            }
+        }
+        Some(count)
     };
 
     let first = described.first().map_or("", first_path);
@@ -125,6 +129,7 @@ fn infer_context_path<'d>(described: &'d [ServiceMethod], named: &[ServiceMethod
         .match_indices('/')
         .take(MAX_CONTEXT_DEPTH + 1)
         .filter_map(|(index, _)| first.get(..index));
+    // Unlike `max_by_key`, this takes the first, and so the shortest, of equally good prefixes.
     prefixes
         .min_by_key(|context| Reverse(count_matches(context)))
         .unwrap_or_default()

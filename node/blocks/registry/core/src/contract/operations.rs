@@ -1,4 +1,8 @@
-//! Methods of the operations in a Swagger 2 or OpenAPI 3 contract.
+//! Derives Java methods from the operations of a Swagger 2 or OpenAPI 3 contract, for the
+//! catalogue.
+//!
+//! Frameworks generate these contracts from code, so this recovers the names of classes and methods
+//! from each generator's conventions.
 
 use serde_json::Value;
 
@@ -6,7 +10,8 @@ use super::methods::ServiceMethod;
 use super::parameters::main_content;
 use super::reader::{ContractReader, MethodsTooLarge, text, text_or_empty};
 
-/// The verbs of HTTP, in the order in which methods are listed.
+/// Each HTTP verb as a field of a path item and as a method name, in the order in which methods are
+/// listed.
 pub const VERBS: [(&str, &str); 8] = [
     ("get", "GET"),
     ("post", "POST"),
@@ -126,13 +131,12 @@ pub fn response_content(response: &Value) -> Option<(&str, &Value)> {
 /// Returns the prefix of every path, without a trailing slash.
 pub fn base_path(root: &Value) -> String {
     let server = || text(root.get("servers")?.get(0)?, "url");
-    let base = match text(root, "basePath").or_else(server).unwrap_or_default() {
-        url if url.contains("://") => url
-            .split("://")
-            .nth(1)
-            .and_then(|rest| rest.split_once('/'))
-            .map_or("", |(_, path)| path),
-        path => path,
+    let url = text(root, "basePath").or_else(server).unwrap_or_default();
+    let base = match url.split("://").nth(1) {
+        Some(after_scheme) => after_scheme
+            .split_once('/')
+            .map_or("", |(_host, path)| path),
+        None => url,
     };
 
     let base = base.trim_matches('/');
@@ -217,11 +221,10 @@ pub fn without_patterns(path: &str) -> String {
 fn merge_any_verb_operations(mut methods: Vec<ServiceMethod>) -> Vec<ServiceMethod> {
     // The mappings of the frameworks do not include TRACE.
     let verb_count = VERBS.len() - 1;
-    let Some(first) = methods
-        .first()
-        .filter(|_| methods.len() >= verb_count)
-        .cloned()
-    else {
+    if methods.len() < verb_count {
+        return methods;
+    }
+    let Some(first) = methods.first().cloned() else {
         return methods;
     };
 
@@ -261,11 +264,14 @@ fn merge_any_verb_operations(mut methods: Vec<ServiceMethod>) -> Vec<ServiceMeth
 /// Strips the suffix that generators add to keep operation names unique: `echo_1`, `echoUsingGET`
 /// and `echoUsingPOST_1` all become `echo`.
 pub fn name_stem(name: &str) -> &str {
-    let plain = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
-    let name = plain
-        .strip_suffix('_')
-        .filter(|_| plain.len() < name.len())
-        .unwrap_or(name);
+    let without_digits = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
+    let has_number = without_digits.len() < name.len();
+    let name = if has_number {
+        without_digits.strip_suffix('_').unwrap_or(name)
+    } else {
+        name
+    };
+
     let using = name
         .rsplit_once("Using")
         .filter(|(_, end)| VERBS.iter().any(|(_, verb)| verb == end));

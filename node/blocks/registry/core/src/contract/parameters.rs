@@ -1,4 +1,7 @@
-//! The parameters of an operation.
+//! Derives the parameters of a Java method from a Swagger 2 or OpenAPI 3 operation.
+//!
+//! Java Chassis sends several arguments as the fields of one body, a *wrapper*. These are unpacked
+//! again, and so are the fields of a form.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +75,10 @@ impl<'a> ContractReader<'a> {
 
             let next = merged.len();
             let key = text(parameter, "name").map(|name| (name, text(parameter, "in")));
-            let index = key.map_or(next, |key| *positions.entry(key).or_insert(next));
+            let index = match key {
+                Some(key) => *positions.entry(key).or_insert(next),
+                None => next,
+            };
             match merged.get_mut(index) {
                 Some(replaced) => *replaced = parameter,
                 None => merged.push(parameter),
@@ -106,9 +112,11 @@ impl<'a> ContractReader<'a> {
         let is_class = field["nullable"] == true
             || !field["type"].is_string()
             || field.get("x-java-class").is_some();
-        primitive(&class)
-            .filter(|_| !is_class)
-            .map_or(class, str::to_owned)
+        if !is_class && let Some(primitive_type) = primitive(&class) {
+            primitive_type.to_owned()
+        } else {
+            class
+        }
     }
 
     fn add_parameter(
@@ -144,6 +152,10 @@ impl<'a> ContractReader<'a> {
     /// Returns the Java type of a parameter. In Swagger 2 the type is in the parameter itself,
     /// except for the body.
     fn parameter_type(&mut self, parameter: &'a Value) -> String {
+        if text(parameter, "x-java-class").is_some() {
+            return self.java_type(parameter);
+        }
+
         let content = parameter
             .get("content")
             .and_then(main_content)
@@ -152,7 +164,6 @@ impl<'a> ContractReader<'a> {
             .get("schema")
             .or(content)
             .filter(|schema| schema.is_object());
-        let schema = schema.filter(|_| text(parameter, "x-java-class").is_none());
         self.java_type(schema.unwrap_or(parameter))
     }
 
@@ -173,13 +184,14 @@ impl<'a> ContractReader<'a> {
             .or_else(|| text(body, codegen_key))
             .or_else(|| text(operation, codegen_key));
 
-        if (FORM_MEDIA_TYPES.contains(&media)
-            || is_wrapper(operation, name.unwrap_or_default(), schema))
+        let is_form = FORM_MEDIA_TYPES.contains(&media);
+        if (is_form || is_wrapper(operation, name.unwrap_or_default(), schema))
             && let Some(fields) = self.fields(schema)
         {
-            return match FORM_MEDIA_TYPES.contains(&media) {
-                true => self.add_fields(fields, Self::java_type, parameters),
-                false => self.add_fields(fields, Self::argument_type, parameters),
+            return if is_form {
+                self.add_fields(fields, Self::java_type, parameters)
+            } else {
+                self.add_fields(fields, Self::argument_type, parameters)
             };
         }
 

@@ -1,5 +1,8 @@
 //! Logic shared by all contract formats: the memory limit, warnings, and references within the
 //! document (JSON Pointer, RFC 6901, section 6).
+//!
+//! Contracts are user input, and references let a small one expand enormously, so everything that
+//! is derived is counted.
 
 use std::collections::BTreeSet;
 
@@ -50,8 +53,8 @@ impl<'a> ContractReader<'a> {
         }
     }
 
-    /// Charges `budget` for the references that were followed. The budget keeps its error, so no
-    /// further contract is read.
+    /// Charges `budget` for the references that were followed. The error is ignored here because
+    /// the budget remembers it, so no further contract is read.
     pub fn charge_references(&self, budget: &WorkBudget) {
         let _ = budget.spend(self.followed.min(MAX_REFERENCES) as u64 * REFERENCE_STEPS);
     }

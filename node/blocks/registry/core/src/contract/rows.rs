@@ -1,4 +1,5 @@
-//! The rows that hold what is derived from a contract.
+//! The rows that hold what is derived from a contract, keyed by the digest of its text. They are
+//! written with the contract, so that a query of the catalogue never has to parse one.
 
 use callboard_machine::registry::RowWrite;
 use callboard_util::work::WorkBudget;

@@ -23,15 +23,20 @@ impl ContractReader<'_> {
     pub fn spring_methods(&mut self) -> Vec<ServiceMethod> {
         let root = self.root;
         let dispatchers = values(&root["contexts"]).flat_map(|context| {
-            // Those of Spring MVC, and those of WebFlux.
+            // Spring MVC has `dispatcherServlets`, and WebFlux has `dispatcherHandlers`.
             let mappings = &context["mappings"];
             values(&mappings["dispatcherServlets"]).chain(values(&mappings["dispatcherHandlers"]))
         });
         let mappings = dispatchers.filter_map(Value::as_array).flatten();
-        mappings
-            .filter_map(parse_mapping)
-            .take_while(|method| self.spend(method).is_ok())
-            .collect()
+
+        let mut methods = Vec::new();
+        for method in mappings.filter_map(parse_mapping) {
+            if self.spend(&method).is_err() {
+                break;
+            }
+            methods.push(method);
+        }
+        methods
     }
 }
 
@@ -109,5 +114,6 @@ fn take_type(descriptor: &mut &str) -> Option<String> {
     };
 
     *descriptor = rest;
-    Some(name.replace('/', ".") + &"[]".repeat(whole.len() - element.len()))
+    let dimensions = whole.len() - element.len();
+    Some(name.replace('/', ".") + &"[]".repeat(dimensions))
 }

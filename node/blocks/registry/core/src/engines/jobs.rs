@@ -1,5 +1,7 @@
-//! Jobs, which record the operations on an engine. Here a job finishes before the response to its
-//! request is sent.
+//! Jobs, which record the operations on an engine (a tenant space of the registry).
+//!
+//! In Huawei's cloud these take a while, and clients poll them. Here a job finishes before the
+//! response to its request is sent.
 
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -1,4 +1,7 @@
-//! Creates and deletes engines. Refuses all other changes, with a reason.
+//! Creates and deletes engines, the tenant spaces of the registry in the API of Huawei's CSE.
+//!
+//! All other changes are refused with a reason, because all engines share the nodes of the cluster.
+//! A deleted engine keeps its row for a while, so that clients can read the job of its deletion.
 
 use serde::Deserialize;
 
@@ -134,7 +137,7 @@ fn ensure_capacity(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<(), Failure
     for engine in rows.iter().filter(|engine| engine.deleted.is_some()) {
         if has_too_many_rows || engine.is_expired(call.request.now) {
             let key = rows::engine_key(&engine.id());
-            // The commit is refused if the engine has been created again by then.
+            // Reading the row makes the commit fail if the engine has been created again by then.
             draft.get(&key)?;
             draft.delete(&key);
             draft.delete_prefix(&rows::jobs_prefix(&engine.id()));

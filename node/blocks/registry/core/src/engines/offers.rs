@@ -1,4 +1,5 @@
-//! The flavors and quotas that are available for new engines.
+//! The flavors (sizes) and quotas that are available for new engines, the tenant spaces in the API
+//! of Huawei's CSE. There is only one flavor, because all engines share the cluster.
 
 use serde_json::json;
 

@@ -1,4 +1,5 @@
-//! Each engine has a port, at which the domain `default` means the engine's own.
+//! Gives each engine (a tenant space of the registry) a TCP port, at which the domain `default`
+//! means the engine's own domain.
 //!
 //! Nothing else in a URL can name an engine: Go's clients keep only its host and its port. The port
 //! is the same at every node, so a load balancer can forward it, and clients can change nodes.
@@ -147,17 +148,17 @@ fn allocate_excluding(
     }
 
     // The first port is random, because two clusters may share a machine.
-    let next = draft
-        .get(&last_key)?
-        .map_or(call.request.seed as usize, |last| {
-            free.partition_point(|port| *port <= last)
-        });
+    let next = match draft.get(&last_key)? {
+        Some(last) => free.partition_point(|port| *port <= last),
+        None => call.request.seed as usize,
+    };
     let port = free[next % free.len()];
     draft.put(&last_key, &port);
     Ok(port)
 }
 
-/// Limits a request at the port of an engine to that engine. A connection may outlive its engine.
+/// Limits a request at the port of an engine to that engine. The engine is looked up for each
+/// request, because a connection may outlive it.
 pub(crate) fn restrict_to_engine(
     request: &RegistryRequest,
     access: CallerAccess,
@@ -170,9 +171,9 @@ pub(crate) fn restrict_to_engine(
     let [domain, v3_domain] =
         DOMAIN_HEADERS.map(|header| request.header(header).unwrap_or_default());
     let engine = draft.peek(&rows::engine_key(&rows::id_for_name(domain)))?;
-    if domain != v3_domain
-        || !engine.is_some_and(|engine| engine.deleted.is_none() && engine.port == Some(port))
-    {
+    let engine_has_port =
+        engine.is_some_and(|engine| engine.deleted.is_none() && engine.port == Some(port));
+    if domain != v3_domain || !engine_has_port {
         let reason =
             "the engine of this port is deleted, or the request names another domain than default";
         return Err(RegistryError::new(ErrorCode::Forbidden, reason).into());

@@ -1,4 +1,4 @@
-//! The endpoints of this API, and the node at which each handler runs.
+//! The endpoints of the engine API of Huawei's CSE, and the node at which each handler runs.
 
 use super::{jobs, manage, offers, view};
 use crate::call::{Route, RunsAt};

@@ -1,4 +1,5 @@
-//! The rows of engines and their jobs.
+//! The rows of engines, which are the registry's tenant spaces, and of their jobs, which record
+//! their creation and deletion.
 
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -32,6 +33,7 @@ pub struct EngineRow {
     /// The creation time in seconds since the Unix epoch, or `None` if the engine came with the
     /// cluster.
     pub created: Option<i64>,
+    /// The time of its deletion. The row stays for a while, so that its jobs can be read.
     pub deleted: Option<i64>,
     /// The number of the last job, or 0 if there was none.
     pub last_job: u32,

@@ -1,5 +1,5 @@
-//! Renders engines with all fields of Huawei's API. Fields that only apply to its cloud are `null`
-//! or empty.
+//! Renders engines (the registry's tenant spaces) with all fields of Huawei's API. Fields that only
+//! apply to its cloud are `null` or empty.
 
 use std::collections::BTreeSet;
 
@@ -23,10 +23,10 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
     let mut engines = rows::existing(draft)?;
     engines.retain(|engine| call.access.has_domain(&engine.name));
-    if !["", "ALL", "CSE"]
+    let includes_our_type = ["", "ALL", "CSE"]
         .iter()
-        .any(|kind| kind.eq_ignore_ascii_case(type_filter))
-    {
+        .any(|kind| kind.eq_ignore_ascii_case(type_filter));
+    if !includes_our_type {
         engines.clear();
     }
 
@@ -144,8 +144,8 @@ fn common_fields(engine: &EngineRow, call: &Call<'_>) -> Value {
     })
 }
 
-/// Renders the addresses at which clients reach the engine. Its port serves both APIs. The URLs are
-/// `null` if no node has that port.
+/// Renders the addresses at which clients reach the engine. Its port serves both the registry and
+/// the configuration API (`kie`). The URLs are `null` if no node has that port.
 fn entrypoint(engine: &EngineRow, call: &Call<'_>, draft: &Draft<'_>) -> Value {
     let cluster = &call.settings.cluster;
     let engine_url = engine

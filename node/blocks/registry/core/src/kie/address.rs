@@ -1,4 +1,4 @@
-//! Extracts the tenant and the endpoint from a request.
+//! Extracts the tenant and the endpoint from a request to the configuration API (kie).
 
 use crate::request::{RegistryRequest, Verb};
 use crate::tenant::Tenant;
@@ -37,7 +37,7 @@ pub fn is_for_values(request: &RegistryRequest) -> bool {
 }
 
 /// Whether a request only reads values of the domain `default`. The operator may allow this without
-/// an account. If names have owners, that domain is the namespace of the calling app.
+/// an account. With `--name-owners`, that domain is the namespace of the calling app.
 pub fn reads_default_values(request: &RegistryRequest) -> bool {
     let open_domain = request
         .app

@@ -1,5 +1,7 @@
-//! Changes the values of a domain. Each change has the next revision, and adds a text to the
-//! history of its value.
+//! Changes the configuration values of a domain.
+//!
+//! All writes go through here, because each change must take the domain's next revision, by which
+//! polling clients notice it, and add a text to the history of its value.
 
 use std::collections::BTreeSet;
 
@@ -30,6 +32,7 @@ pub struct DomainEditor<'e, 'd> {
     tenant: &'e Tenant,
     now: i64,
     quota: usize,
+    /// The app that makes the change, if it calls through its sidecar.
     writer: Option<String>,
     summary: DomainSummary,
 }
@@ -92,8 +95,9 @@ pub(crate) fn count_restored(
 
 /// Returns the counters that the next change builds on.
 ///
-/// Clients may know higher revisions than the log does. So each new leader and each restore skips
-/// those, as the claim of a partition does: see [`callboard_machine::revision`].
+/// After a restore or a loss of data, clients may know higher revisions than the log does, and
+/// would miss changes that reuse them. So each new leader and each restore skips ahead: see
+/// [`callboard_machine::revision`].
 fn raised_summary(
     call: &Call<'_>,
     key: &RowKey<DomainSummary>,
@@ -209,7 +213,9 @@ impl DomainEditor<'_, '_> {
     pub fn delete(&mut self, ids: &BTreeSet<String>) -> Result<usize, Failure> {
         let mut existing = Vec::new();
         for id in ids {
-            existing.extend(self.find(id)?.map(|_| id));
+            if self.find(id)?.is_some() {
+                existing.push(id);
+            }
         }
 
         for id in &existing {
@@ -222,7 +228,8 @@ impl DomainEditor<'_, '_> {
         Ok(existing.len())
     }
 
-    /// Writes the next revision of a value, and trims its history.
+    /// Writes the next revision of a value, and trims its history. `texts` has the revision and the
+    /// length of each text in that history, oldest first.
     fn store(&mut self, mut value: ConfigValue, mut texts: Vec<(u64, usize)>) -> ConfigValue {
         self.summary.changes += 1;
         value.update_revision = self.summary.revision();
@@ -270,15 +277,17 @@ fn non_empty_or(text: String, fallback: &str) -> String {
 /// Returns how many of the oldest texts must be dropped to keep the history within its limits.
 fn surplus(texts: &[(u64, usize)]) -> usize {
     let mut bytes = 0;
-    let kept = texts
-        .iter()
-        .rev()
-        .take(HISTORY_LENGTH)
-        .take_while(|(_, length)| {
-            bytes += length;
-            bytes <= HISTORY_BYTES
-        });
-    texts.len() - kept.count().max(1)
+    let mut kept: usize = 0;
+    for (_, length) in texts.iter().rev().take(HISTORY_LENGTH) {
+        bytes += length;
+        if bytes > HISTORY_BYTES {
+            break;
+        }
+        kept += 1;
+    }
+
+    // The current text always stays.
+    texts.len() - kept.max(1)
 }
 
 #[cfg(test)]

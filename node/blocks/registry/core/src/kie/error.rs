@@ -1,5 +1,5 @@
 //! The errors of the configuration API. They have each field twice: in the spelling of the open
-//! source server, and in that of the hosted one.
+//! source servicecomb-kie, and in that of Huawei's hosted service.
 
 use http::StatusCode;
 use serde_json::json;

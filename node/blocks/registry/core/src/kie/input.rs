@@ -1,4 +1,4 @@
-//! Parses request bodies, and validates keys, labels and texts.
+//! Parses the request bodies of the configuration API (kie), and validates keys, labels and texts.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +63,8 @@ pub fn read<T: DeserializeOwned>(text: &[u8]) -> Result<T, KieError> {
     read_with_field_names(text, &FIELD_NAMES)
 }
 
-/// Reads a `T`, whose fields have these names. Names that are not among them stay as they are.
+/// Reads a `T`. Fields with these `names` may be spelled in any case; all others must match
+/// exactly.
 pub fn read_with_field_names<T: DeserializeOwned>(
     text: &[u8],
     names: &[&str],

@@ -54,7 +54,7 @@ pub struct NewConfigValue {
 }
 
 impl NewConfigValue {
-    /// The id that the original server gives such a value.
+    /// The id that servicecomb-kie gives such a value.
     pub fn id(&self, tenant: &Tenant) -> String {
         let Tenant { domain, project } = tenant;
         let path = format!(
@@ -84,8 +84,8 @@ pub struct ConfigRow {
     pub shown: ConfigValue,
     /// Revision and length in bytes of each text in the history. The last one is the current text.
     pub texts: Vec<(u64, usize)>,
-    /// The app that has written the value last, if names had owners then. The value counts for its
-    /// limits.
+    /// The app that wrote the value last, if `--name-owners` was on. The value counts against that
+    /// app's limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writer: Option<String>,
 }

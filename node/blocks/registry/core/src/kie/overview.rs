@@ -72,7 +72,8 @@ impl KieListing<'_> {
             let Ok(cursor) = KieCursor::try_from(keys::decode_parts(row.key())) else {
                 continue;
             };
-            if self.project.is_none_or(|project| project == cursor[1]) {
+            let [_, row_project, _] = &cursor;
+            if self.project.is_none_or(|project| project == *row_project) {
                 let value = overview(&cursor, read(row.value())?);
                 if self.key.is_none_or(|key| key == value.key) {
                     values.push(value);

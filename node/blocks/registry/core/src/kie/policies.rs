@@ -1,4 +1,5 @@
-//! Governance policies: how clients retry, limit and balance their calls.
+//! Governance policies: how clients retry, limit and balance their calls. A policy applies to the
+//! requests that the *match group* of the same name selects.
 //!
 //! Each is a configuration value, because clients read them from there. So a policy that was
 //! written as a value is shown here, too. The text of the value is YAML. This API writes it as
@@ -160,14 +161,9 @@ fn find_policies(
     kind: &PolicyKind,
     draft: &mut Draft<'_>,
 ) -> Result<Vec<GovernancePolicy>, Failure> {
-    let filters = ["app", "environment"].map(|name| {
-        (
-            name,
-            call.request
-                .query(name)
-                .filter(|value| !value.is_empty() && (name, *value) != ("environment", "all")),
-        )
-    });
+    let query = |name: &str| call.request.query(name).filter(|value| !value.is_empty());
+    let environment = query("environment").filter(|value| *value != "all");
+    let filters = [("app", query("app")), ("environment", environment)];
 
     let mut rows = draft.scan(&call.tenant.config_values())?;
     rows.retain(|ConfigRow { shown, .. }| {
@@ -222,6 +218,7 @@ pub fn display(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         }
     }
 
+    // Each group is compared with each policy.
     draft.budget().spend((groups.len() * others.len()) as u64)?;
     let grouped = groups.into_iter().map(|group| {
         let in_group = |policy: &&GovernancePolicy| {

@@ -1,4 +1,5 @@
-//! The kinds of governance policies, and what the specification of each must have.
+//! The kinds of governance policies (how ServiceComb clients retry, limit and balance their calls),
+//! and what the specification of each must have.
 
 use serde_json::{Map, Value};
 

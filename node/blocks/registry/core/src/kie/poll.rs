@@ -1,5 +1,5 @@
-//! Long polling: `GET kv?wait=20s` returns when a value with the requested labels changes, or when
-//! the wait times out.
+//! Long polling of configuration values: `GET kv?wait=20s` returns when a value with the requested
+//! labels changes, or when the wait times out.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use crate::draft::Draft;
 use crate::request::RegistryRequest;
 use crate::store::{RowChange, RowStore, StoredRow};
 
-/// A pending long poll. The node waits up to `timeout` for a change that [`ends`](PollWait::is_ended_by)
-/// it, and then runs the handler with `follow_up`.
+/// A pending long poll. The node waits up to `timeout` for a change that `is_ended_by` accepts, and
+/// then runs the handler with `follow_up`.
 #[derive(Debug)]
 pub struct PollWait {
     /// The key prefix of the rows whose changes matter.
@@ -39,7 +39,10 @@ pub fn plan_poll(request: &RegistryRequest, stored: &RowStore) -> Option<PollWai
         .peek(&tenant.domain_summary())
         .ok()?
         .unwrap_or_default();
-    let timeout = query.wait.filter(|_| query.is_up_to_date(summary))?;
+    if !query.is_up_to_date(summary) {
+        return None;
+    }
+    let timeout = query.wait?;
 
     let mut follow_up = request.clone();
     follow_up.query.retain(|(name, _)| name != "revision");

@@ -1,4 +1,4 @@
-//! Finds values: by key, labels, status and text.
+//! Parses a query for configuration values, and finds them by key, labels, status and text.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The endpoints of this API, and the node at which each handler runs.
+//! The endpoints of the configuration API (kie), and the node at which each handler runs.
 
 use super::{files, policies, track, values};
 use crate::call::{Route, RunsAt};

@@ -1,4 +1,4 @@
-//! The keys of the rows that this API uses.
+//! The row keys of configuration values, of their histories, and of a domain's counters.
 
 use super::model::{ConfigRow, ConfigValue, DomainSummary};
 use crate::keys::{RegistryTable, RowKey};

@@ -1,5 +1,7 @@
-//! Reads values with their texts: short ones are in the row of a value, long ones only in its
-//! history.
+//! Reads configuration values with their texts.
+//!
+//! A short text is in the row of its value, which every node has. A long one is only in the value's
+//! history, which only replicas have, so the node may have to fetch it and run the handler again.
 
 use bytes::Bytes;
 

@@ -40,8 +40,10 @@ struct TrackedPoll {
     tenant: Tenant,
     session: String,
     labels: String,
-    /// The query parameters `revision` and `wait`, as the client sent them.
-    parameters: [String; 2],
+    /// The query parameter `revision`, as the client sent it.
+    revision_parameter: String,
+    /// The query parameter `wait`, as the client sent it.
+    wait_parameter: String,
     client: String,
     user_agent: String,
     path: String,
@@ -61,7 +63,7 @@ pub fn is_tracked(request: &RegistryRequest) -> bool {
     }
 }
 
-/// `GET track`. The polls come from the node's [`PollLog`].
+/// `GET track`. It returns an empty list, which the node then fills from its [`PollLog`].
 pub(crate) fn list(_: &Call<'_>, _: &mut Draft<'_>) -> Handled {
     Ok(poll_list(&[]))
 }
@@ -113,10 +115,10 @@ impl PollLog {
         self.bytes += poll.size();
         self.polls.push_back(poll);
         while self.polls.len() > MAX_POLLS || self.bytes > MAX_BYTES {
-            self.bytes -= self
-                .polls
-                .pop_front()
-                .map_or(self.bytes, |oldest| oldest.size());
+            match self.polls.pop_front() {
+                Some(oldest) => self.bytes -= oldest.size(),
+                None => self.bytes = 0,
+            }
         }
     }
 
@@ -169,7 +171,8 @@ fn build_poll(
         tenant,
         session: session.to_owned(),
         labels: labels.join(","),
-        parameters: ["revision", "wait"].map(parameter),
+        revision_parameter: parameter("revision"),
+        wait_parameter: parameter("wait"),
         client: request.client.clone(),
         user_agent: request.header("user-agent").unwrap_or_default().to_owned(),
         path: format!("GET /{}", request.path.join("/")),
@@ -198,11 +201,10 @@ impl TrackedPoll {
             &self.client,
             &self.user_agent,
             &self.path,
-            &self.parameters[0],
+            &self.revision_parameter,
+            &self.wait_parameter,
         ];
-        texts.iter().map(|text| text.len()).sum::<usize>()
-            + self.parameters[1].len()
-            + self.body.len()
+        texts.iter().map(|text| text.len()).sum::<usize>() + self.body.len()
     }
 
     fn to_json(&self) -> Value {
@@ -215,8 +217,8 @@ impl TrackedPoll {
             "project": self.tenant.project,
             "polling_data": {
                 "labels": self.labels,
-                "revision": self.parameters[0],
-                "wait": self.parameters[1],
+                "revision": self.revision_parameter,
+                "wait": self.wait_parameter,
             },
             "revision": self.revision,
             "ip": self.client,

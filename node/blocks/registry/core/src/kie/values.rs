@@ -1,4 +1,5 @@
-//! The endpoints that create, read, list, update and delete configuration values.
+//! The endpoints that create, read, list, update and delete configuration values, compatible with
+//! servicecomb-kie.
 
 use std::collections::BTreeSet;
 
@@ -98,7 +99,8 @@ pub fn change_value(
 /// `DELETE kv/{id}`
 pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let id = BTreeSet::from([call.parameter(2).to_owned()]);
-    if edit(call, draft, |editor| editor.delete(&id))? == 0 {
+    let deleted = edit(call, draft, |editor| editor.delete(&id))?;
+    if deleted == 0 {
         return Err(KieError::not_found().into());
     }
     Ok(HandlerResponse::text(StatusCode::NO_CONTENT, ""))
@@ -137,7 +139,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// `GET revision/{id}`: the value at all revisions that are kept, the newest first.
 pub fn history(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let id = call.parameter(2);
-    // The original server returns this error rather than 404.
+    // servicecomb-kie returns this error rather than 404.
     let unknown = || KieError::plain(KieErrorCode::Internal);
     let stored = draft
         .peek(&call.tenant.config_value(id))?

@@ -1,5 +1,7 @@
-//! The handlers for configurations, which are values of kie. For Nacos, a disabled value does not
-//! exist.
+//! The handlers for the configurations of Nacos.
+//!
+//! They are stored as values of `kie`, the ServiceComb configuration API, so clients of both see
+//! the same data. For Nacos, a disabled value does not exist.
 
 use std::collections::BTreeMap;
 
@@ -136,7 +138,10 @@ pub(super) fn publish(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             let priority = stored.shown.priority;
             Ok(editor.replace(stored, NewConfigValue { priority, ..new }))
         }
-        None => Ok(editor.check_quota().map(|()| editor.create(new))?),
+        None => {
+            editor.check_quota()?;
+            Ok(editor.create(new))
+        }
     })?;
     Ok(HandlerResponse::json_text("{}"))
 }
@@ -162,7 +167,8 @@ pub(crate) fn enabled_values(
     let count = enabled.len();
     let values = with_texts(enabled, tenant, draft)?;
 
-    // A client would treat a missing value as deleted, and drop its own copy.
+    // A text has vanished since its row was read. Fail, because a client would treat a missing
+    // value as deleted, and drop its own copy.
     if values.len() < count {
         return Err(KieError::new(
             KieErrorCode::Internal,

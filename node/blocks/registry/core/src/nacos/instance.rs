@@ -1,4 +1,6 @@
-//! Converts between Nacos instances and the registry's instance rows.
+//! Converts between Nacos instances and the registry's instance rows, so that clients of Nacos and
+//! of ServiceComb find each other. What only Nacos has, such as cluster and weight, is kept in
+//! reserved properties.
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -111,7 +113,8 @@ impl NacosInstance {
             status: self.status().to_owned(),
             host_name: self.ip,
             properties,
-            // A lease of 40 seconds. The Python client takes up to 30 to register at its next node.
+            // The lease is `interval * (times + 1)`, 40 seconds. The Python client takes up to 30
+            // to register at its next node.
             health_check: Some(HealthCheck {
                 mode: "push".to_owned(),
                 interval: 10,
@@ -135,7 +138,8 @@ impl NacosInstance {
             ..
         } = row;
 
-        let (ip, port) = if properties.contains_key(CONNECTION) {
+        let is_from_nacos = properties.contains_key(CONNECTION);
+        let (ip, port) = if is_from_nacos {
             (
                 host_name,
                 endpoints.first()?.parse::<Uri>().ok()?.port_u16()?,
@@ -147,7 +151,9 @@ impl NacosInstance {
                 .parse()
                 .ok()?;
             let is_secure = url.scheme_str() == Some("https");
-            properties.extend(is_secure.then(|| ("secure".to_owned(), "true".to_owned())));
+            if is_secure {
+                properties.insert("secure".to_owned(), "true".to_owned());
+            }
             (
                 url.host()?.to_owned(),
                 url.port_u16().unwrap_or(if is_secure { 443 } else { 80 }),
@@ -165,13 +171,16 @@ impl NacosInstance {
             .unwrap_or(1.0);
         properties.retain(|name, _| !name.starts_with(RESERVED_PROPERTY_PREFIX));
 
-        (status != "OUTOFSERVICE").then(|| Self {
+        if status == "OUTOFSERVICE" {
+            return None;
+        }
+        Some(Self {
             instance_id: format!("{ip}#{port}#{cluster_name}#{service}"),
             service_name: service.to_owned(),
             ip,
             port,
             weight,
-            healthy: status == "UP" || status == "TESTING" && weight == 0.0,
+            healthy: status == "UP" || (status == "TESTING" && weight == 0.0),
             cluster_name,
             metadata: properties
                 .into_iter()
@@ -185,7 +194,8 @@ impl NacosInstance {
         match (self.enabled, self.healthy) {
             (false, _) => "OUTOFSERVICE",
             (true, false) => "DOWN",
-            // Callers outside Nacos ignore weights, and must not call this instance either.
+            // A weight of 0 means no calls. Callers outside Nacos ignore weights, so the status
+            // must say it.
             (true, true) if self.weight == 0.0 => "TESTING",
             (true, true) => "UP",
         }

@@ -1,4 +1,4 @@
-//! The HTTP endpoints for Nacos clients.
+//! The HTTP endpoints for Nacos clients. Only the login is served over HTTP; all else uses gRPC.
 
 use chrono::Duration;
 use http::StatusCode;
@@ -19,10 +19,10 @@ const LIFETIME_WITHOUT_ACCOUNTS: Duration = Duration::minutes(1);
 pub fn log_in(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let field = |key: &str| {
         let in_form = form_urlencoded::parse(&call.request.body).find(|(name, _)| name == key);
-        in_form.map_or_else(
-            || call.request.query(key).unwrap_or_default().into(),
-            |(_, value)| value,
-        )
+        match in_form {
+            Some((_, value)) => value,
+            None => call.request.query(key).unwrap_or_default().into(),
+        }
     };
 
     let token = sign_in(

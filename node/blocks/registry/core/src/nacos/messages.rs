@@ -1,4 +1,5 @@
-//! The messages of the protocol. Each has the name of its Java class, and a JSON object.
+//! Parses and builds the messages of the Nacos gRPC protocol. Each has the name of its Java class,
+//! and a JSON object.
 
 use bytes::Bytes;
 use callboard_util::work::{OverBudget, WorkBudget};
@@ -150,7 +151,10 @@ impl NacosMessage {
             ("ConfigRemoveRequest", _) if fields.tag.is_empty() => Run(Remove, config()?),
             ("ConfigBatchListenRequest", _) => {
                 let names = listened_names(fields.config_listen_contexts)?;
-                let first = names.first().cloned().map_or_else(config, Ok)?;
+                let first = match names.first() {
+                    Some(name) => name.clone(),
+                    None => config()?,
+                };
                 subscription(
                     Compare,
                     first,
@@ -180,9 +184,10 @@ impl NacosMessage {
         let is_session_missing = result
             .as_ref()
             .is_err_and(|refusal| refusal.code == NacosRefusal::NO_SESSION);
-        let kind = response_kind
-            .filter(|_| !is_session_missing)
-            .unwrap_or("ErrorResponse");
+        let kind = match response_kind {
+            Some(kind) if !is_session_missing => kind,
+            Some(_) | None => "ErrorResponse",
+        };
 
         match result {
             Ok(fields) => Self::new(
@@ -263,6 +268,7 @@ impl NacosMessage {
         if let [b'{', fields @ ..] = tail
             && fields != b"}"
         {
+            // Replace the closing brace of `head`. `fields` ends with that of `tail`.
             body.pop();
             body.push(b',');
             body.extend_from_slice(fields);

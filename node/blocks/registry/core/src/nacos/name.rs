@@ -1,4 +1,5 @@
-//! The names of services and configurations.
+//! The names of Nacos services and configurations, and their mapping to the registry: a namespace
+//! is a domain, and a group is an application.
 
 use crate::error::RegistryError;
 use crate::tenant::Tenant;

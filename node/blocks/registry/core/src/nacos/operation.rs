@@ -67,6 +67,7 @@ impl NacosOperation {
         ];
         let config = [NACOS_CALL, "configs", &name.group, &name.name];
 
+        // Operations that need fewer parts use a prefix of these paths (see `routes`).
         let (verb, path, query) = match self {
             Self::Register => (Verb::Post, &service[..], vec![]),
             Self::Deregister => (Verb::Delete, &service[..], vec![]),
@@ -101,6 +102,7 @@ impl NacosOperation {
             .into_iter()
             .map(|(name, value)| (name.to_owned(), value))
             .collect();
+        // The request is a client's, so its permissions must be checked.
         RegistryRequest {
             query,
             is_internal: false,

@@ -1,4 +1,4 @@
-//! The endpoints for Nacos.
+//! The endpoints for Nacos: those to which the node translates gRPC messages, and those over HTTP.
 
 use super::{configs, login, services};
 use crate::accounts::password::is_nacos_login;

@@ -1,7 +1,8 @@
-//! The handlers for services and their instances.
+//! The handlers for Nacos services and their instances.
 //!
 //! An instance belongs to the connection that has registered it last. Only that connection removes
-//! it. The node of the connection renews its lease, so the instance also ends with that node.
+//! it. The node of the connection renews its lease, so the instance also expires if that node
+//! fails.
 
 use std::collections::BTreeSet;
 
@@ -130,7 +131,8 @@ fn remove_connection_instances(
     let connection = call.parameter(3);
     let prefix = call.tenant.instances(service_id);
     for row in draft.stored().scan(prefix.bytes()) {
-        // A service may have thousands of instances, and a search is much faster than a parser.
+        // A service may have thousands of instances, so search the JSON for the connection's id
+        // before parsing it.
         draft
             .budget()
             .spend((row.value().len() / BYTES_PER_STEP) as u64)?;
@@ -149,7 +151,8 @@ fn remove_connection_instances(
             && !retained.contains(&instance_id)
         {
             let key = call.tenant.instance(service_id, &instance_id);
-            // The commit is refused if another connection takes the instance over before it.
+            // Reading the row makes the commit fail if another connection has taken the instance
+            // over by then.
             draft.get(&key)?;
             draft.delete(&key);
             draft.put(&call.tenant.instance_change(service_id), &());
@@ -166,11 +169,16 @@ pub fn renewal_request(leases: &[LeaseName]) -> RegistryRequest {
 
 /// `PUT leases`
 pub fn renew(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let mut leases: Vec<LeaseName> = read(&call.request.body)?;
-    leases.retain(|[domain, service_id, id]| {
-        instances::renew(&tenant_for_domain(domain).instance(service_id, id), draft).is_err()
-    });
-    Ok(HandlerResponse::json(&leases))
+    let leases: Vec<LeaseName> = read(&call.request.body)?;
+    let mut gone = Vec::new();
+    for lease in &leases {
+        let [domain, service_id, id] = lease;
+        let key = tenant_for_domain(domain).instance(service_id, id);
+        if instances::renew(&key, draft).is_err() {
+            gone.push(lease);
+        }
+    }
+    Ok(HandlerResponse::json(&gone))
 }
 
 /// `GET services/{application}/{name}?clusters=&healthyOnly=`: a JSON list of the instances of all

@@ -1,4 +1,7 @@
-//! What clients subscribe to, and which changes of rows concern them.
+//! What Nacos clients subscribe to, and which changes of rows concern them.
+//!
+//! An *interest* is a subscription as its client spells it. Interests and row changes both map to a
+//! *subject*, by which the node finds the subscribers to notify.
 
 use super::configs::config_id;
 use super::name::{NacosName, tenant_for_domain};
@@ -68,10 +71,12 @@ impl NacosSubject {
 
         let [domain, project, service_id] = decode_parts(&change.key).try_into().ok()?;
         let tenant = Tenant { domain, project };
-        let former = change
-            .before
-            .as_ref()
-            .filter(|_| is_in(RegistryTable::Service));
+        // A deleted service is no longer in `rows`, so its name comes from the change.
+        let former = if is_in(RegistryTable::Service) {
+            change.before.as_ref()
+        } else {
+            None
+        };
         let row = former.or_else(|| rows.get(tenant.service(&service_id).bytes()))?;
         let service: MicroService = read(row.value()).ok()?;
         Some(Self::service(

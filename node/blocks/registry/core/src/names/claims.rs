@@ -1,4 +1,5 @@
-//! Decides whether an app may use a name, and gives it a name that is free.
+//! Decides whether an app may use a name (an actor type, a consumer group or a service), and gives
+//! it the name if that is free. The parent module has the rule.
 //!
 //! A node first decides on its own rows ([`preview`]). It queries the leader only if that would
 //! write a row. So an app keeps its names while the registry has no leader.
@@ -133,6 +134,7 @@ pub fn find_owners(
     draft: &mut Draft<'_>,
 ) -> Result<Option<NameOwners>, Failure> {
     let stored = draft.get(&name.key(namespace))?;
+    // An app with this id takes precedence over one that has only used the name first.
     if stored.as_ref().is_none_or(NameOwners::is_acquired_by_use)
         && draft.get(&app_key(namespace, &name.text))?.is_some()
     {
@@ -142,6 +144,7 @@ pub fn find_owners(
         return Ok(stored);
     }
 
+    // A service without an owner's row was not registered by an app, and no app may take it.
     if name.kind == OwnedKind::Service && services::exists(draft.stored(), namespace, &name.text)? {
         return Ok(Some(NameOwners::new(
             BTreeSet::new(),
@@ -261,6 +264,7 @@ impl<'a> NameClaimant<'a> {
 
         let is_owner = owners.apps.contains(&self.app.app_id);
         match (owners.reason, is_of_component) {
+            // A group that a Component names takes precedence over a first use.
             (OwnerReason::FirstUse, true) => self.take(claim, BTreeSet::new(), draft),
             (OwnerReason::Component, true) if !is_owner => self.take(claim, owners.apps, draft),
             (OwnerReason::Component, false) => {

@@ -1,8 +1,9 @@
-//! Restricts what an app may see and change in the registry, through its sidecar.
+//! Restricts what an app may see and change in the registry, through its sidecar, with
+//! `--name-owners`.
 //!
 //! It sees one domain, which has the name of its namespace. There it changes only services whose
 //! names it owns. The guard looks at the rows that a handler has written, and not at the path. So
-//! it covers every endpoint, also those that change many services at once.
+//! it covers every endpoint, including those that change many services at once.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +49,7 @@ pub fn through_sidecar(mut request: RegistryRequest, app: &SidecarCaller) -> Reg
     }
 }
 
-/// Limits the access of an app to its namespace, and refuses a request for another domain.
+/// Limits the access of an app to its namespace, and refuses a request for a different domain.
 pub fn restrict_to_namespace(
     request: &RegistryRequest,
     access: CallerAccess,
@@ -77,7 +78,8 @@ pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>
         return handler(call, draft);
     };
 
-    // The deletion of an engine deletes its whole domain.
+    // Deleting an engine (a tenant space) would delete a whole domain. The empty path is the
+    // sign-in, which is allowed.
     if engines::has_path(call.request)
         && !call.path.is_empty()
         && call.request.verb != Some(Verb::Get)
@@ -97,9 +99,9 @@ pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>
     check_usage(call, app, draft)?;
     check_values(call, app, draft)?;
 
-    renewed
-        .into_iter()
-        .for_each(|key| draft.renew_lease(&RowKey::<()>::from_bytes(key)));
+    for key in renewed {
+        draft.renew_lease(&RowKey::<()>::from_bytes(key));
+    }
     if let Some(consumer) = dependencies
         .first()
         .map(|dependency| &dependency.consumer_id)
@@ -134,7 +136,8 @@ fn changed_names(
         | RowWrite::Delete { key }
         | RowWrite::DeleteBelow { prefix: key } => key,
     });
-    // The dependencies of other services on a deleted one are deleted with it.
+    // Deleting a service also deletes the dependencies of others on it. That does not count as a
+    // change of those services.
     let is_cleanup = |key: &[u8]| {
         call.request.verb == Some(Verb::Delete) && RegistryTable::Provider.contains(key)
     };
@@ -253,7 +256,7 @@ fn check_usage(call: &Call<'_>, app: &SidecarCaller, draft: &mut Draft<'_>) -> R
     NameClaimant::new(app, call.request.now).write_app(draft)
 }
 
-/// Refuses a request that adds to the values of an app beyond its limits.
+/// Refuses a request that adds to the configuration values of an app beyond its limits.
 fn check_values(call: &Call<'_>, app: &SidecarCaller, draft: &Draft<'_>) -> Result<(), Failure> {
     let Some(limit) = values::exceeded_limit(app, call.settings.quotas.key_values, draft)? else {
         return Ok(());

@@ -1,5 +1,6 @@
-//! Names, their owners, and the responses to a claim. The JSON of [`NameOwners`] is a part of the
-//! disk format.
+//! The types for `--name-owners`: the names of actor types, consumer groups and services, the apps
+//! that own them, and the verdicts on an app's claim to one. The JSON of [`NameOwners`] is a part
+//! of the disk format.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -245,10 +246,9 @@ impl NameRefusal {
 /// Whether a row change can affect the verdict on a claim. The row of an app is written often, but
 /// only its existence counts.
 pub fn decides_owners(change: &RowChange) -> bool {
-    let table = change.key.first().copied();
     let is_added_or_removed = change.before.is_none() || change.after.is_none();
-    table == Some(RegistryTable::NameOwner as u8)
-        || (table == Some(RegistryTable::KnownApp as u8) && is_added_or_removed)
+    RegistryTable::NameOwner.contains(&change.key)
+        || (RegistryTable::KnownApp.contains(&change.key) && is_added_or_removed)
 }
 
 pub fn app_key(namespace: &str, app_id: &str) -> RowKey<()> {

@@ -1,4 +1,6 @@
-//! The operator commands that list, share, move and free names.
+//! The operator commands that list, share, move and free the names that apps own: actor types,
+//! consumer groups and services. An operator's assignment overrides all other reasons for
+//! ownership.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,7 @@
 //! Finds, counts and deletes the services with a given name, across all projects of a namespace.
+//!
+//! With `--name-owners`, an app owns service names. This enforces its limits, and removes its
+//! services when it loses a name.
 
 use std::collections::BTreeSet;
 
@@ -49,8 +52,9 @@ impl ServiceUsage {
         for (tenant, service_id) in find(rows, namespace, |name| names.contains(name))? {
             for table in SERVICE_TABLES {
                 let prefix = RowKey::<()>::new(table, &[namespace, &tenant.project, &service_id]);
-                rows.scan(prefix.bytes())
-                    .for_each(|row| usage.add(row.key(), row.value(), None));
+                for row in rows.scan(prefix.bytes()) {
+                    usage.add(row.key(), row.value(), None);
+                }
             }
         }
         Ok(usage)
@@ -64,8 +68,12 @@ impl ServiceUsage {
             return;
         }
 
-        self.services += usize::from(RegistryTable::Service.contains(key));
-        self.instances += usize::from(RegistryTable::Instance.contains(key));
+        if RegistryTable::Service.contains(key) {
+            self.services += 1;
+        }
+        if RegistryTable::Instance.contains(key) {
+            self.instances += 1;
+        }
         self.bytes += key.len() + value.len();
     }
 

@@ -1,5 +1,5 @@
-//! Limits how much of kie one app may use. Values have no owners, so each counts for the app that
-//! has written it last.
+//! Limits how much of kie, the configuration store, one app may use. Values have no owners, so each
+//! counts for the app that has written it last.
 //!
 //! All changes of a domain conflict with each other, so two requests cannot exceed a limit
 //! together.

@@ -1,4 +1,4 @@
-//! One row in memory.
+//! One row of the registry in memory.
 //!
 //! A node may have hundreds of thousands of rows. So key, value and revision share one allocation,
 //! and a tree holds only the pointer to it.

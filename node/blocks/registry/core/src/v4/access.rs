@@ -1,5 +1,8 @@
 //! Decides whether a consumer may use a provider: by environment, by application, and by the
 //! provider's blacklist or whitelist rules.
+//!
+//! The rules are regular expressions from clients, so their cost is charged to the request's work
+//! budget.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +63,7 @@ pub fn is_admitted(
             .is_some_and(|value| value.eq_ignore_ascii_case("true"))
     };
     if consumer.environment != provider.environment
-        || consumer.app_id != provider.app_id && !allows_cross_app()
+        || (consumer.app_id != provider.app_id && !allows_cross_app())
     {
         return Ok(false);
     }

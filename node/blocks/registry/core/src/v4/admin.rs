@@ -75,7 +75,7 @@ struct DumpedRows {
 
 #[derive(Serialize)]
 struct DumpedRow {
-    /// The key of the row in the original registry. Clients read domain and project from it.
+    /// The key of the row in ServiceComb's Service Center. Clients read domain and project from it.
     key: String,
     rev: u64,
     cluster: &'static str,
@@ -159,13 +159,13 @@ pub fn health(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// `GET health/readiness`: 503 while the node cannot store anything, because most replicas are out
 /// of reach.
 pub fn readiness(call: &Call<'_>, _draft: &mut Draft<'_>) -> Handled {
-    match call.settings.cluster.writable {
-        true => Ok(HandlerResponse::empty()),
-        false => Ok(HandlerResponse::text(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "the registry has no quorum",
-        )),
+    if call.settings.cluster.writable {
+        return Ok(HandlerResponse::empty());
     }
+    Ok(HandlerResponse::text(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "the registry has no quorum",
+    ))
 }
 
 /// `GET admin/clusters`: where the registry's nodes are.
@@ -202,9 +202,11 @@ pub fn dump(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             .split(',')
             .any(|option| option == part || option == "all")
     };
-    let cache = is_requested("cache")
-        .then(|| DumpedRows::read(&call.access, draft))
-        .transpose()?;
+    let cache = if is_requested("cache") {
+        Some(DumpedRows::read(&call.access, draft)?)
+    } else {
+        None
+    };
 
     Ok(HandlerResponse::json(&RegistryDump {
         info: is_requested("info").then(|| VersionInfo::for_call(call)),
@@ -212,7 +214,7 @@ pub fn dump(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     }))
 }
 
-/// `GET /v1/syncer/health`: no other registry is copied to this one.
+/// `GET /v1/syncer/health`: always fails, because this registry does not synchronize with others.
 pub fn syncer_health(_call: &Call<'_>, _draft: &mut Draft<'_>) -> Handled {
     Err(RegistryError::new(ErrorCode::Internal, "sync config is empty").into())
 }

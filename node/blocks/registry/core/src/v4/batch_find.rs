@@ -1,4 +1,7 @@
-//! `POST instances/action?type=query`: many lookups in one request. The Go client polls with it.
+//! `POST instances/action?type=query`: many lookups in one request. ServiceComb's Go client polls
+//! with it.
+//!
+//! Each item has the revision that the client knows, and gets instances only if that is outdated.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -84,7 +87,7 @@ pub fn query(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         }
     }
 
-    // Unless the consumer exists, every item fails.
+    // An unknown consumer fails each item and not the whole request, so the error is passed on.
     let caller = DiscoveryCaller::from_call(call, draft);
     let services = find_services(call, &caller, &services, draft)?;
     let instances = find_instances(call, &caller, &instances, draft)?;

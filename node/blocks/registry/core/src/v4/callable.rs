@@ -96,6 +96,7 @@ pub fn callable_revision(
     let callers = find_versions(tenant, [environment, caller_app, caller], draft)?;
 
     let mut hash = Xxh3::new();
+    // The caller's service counts too, because access rules depend on it.
     for (_, service_id) in callers
         .iter()
         .take(1)

@@ -1,5 +1,5 @@
-//! Services that every tenant finds. The registry itself is one: `SERVICECENTER`. So clients find
-//! the registry's nodes as they find other instances.
+//! Services that every tenant finds. The registry itself is one: `SERVICECENTER`, here called the
+//! *center*. So clients find the registry's nodes as they find other instances.
 
 use http::Uri;
 use serde_json::json;
@@ -51,7 +51,9 @@ pub fn self_registration(node: &RegistryNode, now: i64) -> RegistryRequest {
             "properties": { "allowCrossApp": "true" },
         },
         "instances": [{
-            "instanceId": instance_id, "hostName": node_host_name(host_name), "endpoints": endpoints,
+            "instanceId": instance_id,
+            "hostName": node_host_name(host_name),
+            "endpoints": endpoints,
             "healthCheck": { "mode": "push", "interval": 30, "times": 3 },
         }],
     });
@@ -109,7 +111,8 @@ pub(crate) fn shared_versions(
         return Ok(None);
     }
 
-    // The original finds only those in production. But most services name no environment.
+    // ServiceComb's own server looks only in production. But most services name no environment, so
+    // try the others next.
     for environment in [ENVIRONMENT].into_iter().chain(ENVIRONMENTS) {
         let versions = find_versions(&registry_tenant(), [environment, APP, name], draft)?;
         if !versions.is_empty() {
@@ -177,8 +180,8 @@ pub(crate) fn center_instances(
         .collect())
 }
 
-/// Rewrites a node's endpoints to the port of an engine, whose clients may replace their addresses
-/// with those that they discover.
+/// Rewrites a node's endpoints to the port of an engine (a tenant space). Clients may switch to the
+/// addresses that they discover, and must stay in their engine.
 pub(crate) fn at_port(node: MicroServiceInstance, port: u16) -> MicroServiceInstance {
     let with_port = |endpoint: &String| {
         let url: Uri = endpoint.parse().ok()?;

@@ -1,4 +1,5 @@
-//! The texts of contracts. All schemas with equal texts, of all services, share one row.
+//! The texts of contracts (API descriptions). A *schema* is a service's named reference to one. All
+//! schemas with equal texts, of all services, share one row.
 //!
 //! A text is stored as long as a schema has it. Each of these schemas has a row that says so, and
 //! the request that deletes the last of these rows deletes the text. [`contract_change`] makes this
@@ -73,6 +74,7 @@ pub fn remove_users<'s>(
 
     for digest in digests {
         let change = contract_change(digest);
+        // Reading the marker makes the commit conflict with a concurrent change of the users.
         draft.get(&change)?;
         if draft.has_prefix_after_writes(&contract_users(digest)) {
             draft.put(&change, &());
@@ -102,7 +104,9 @@ pub fn read_texts<'r>(
     for digest in digests {
         let key = contract(digest);
         match draft.get_large(&key) {
-            Ok(Some(text)) => drop(texts.insert(digest.to_owned(), text)),
+            Ok(Some(text)) => {
+                texts.insert(digest.to_owned(), text);
+            }
             Ok(None) => missing.push(key.bytes().clone()),
             Err(Failure::NeedsRows(keys)) => missing.extend(keys),
             Err(failure @ (Failure::Response(_) | Failure::Corrupt(_))) => return Err(failure),

@@ -176,10 +176,10 @@ fn list_response(
     }
 
     let services = visible_services(call, &service_ids, draft)?;
-    Ok(match services.is_empty() {
-        true => HandlerResponse::json_text("{}"),
-        false => HandlerResponse::json(&BTreeMap::from([(field, services)])),
-    })
+    if services.is_empty() {
+        return Ok(HandlerResponse::json_text("{}"));
+    }
+    Ok(HandlerResponse::json(&BTreeMap::from([(field, services)])))
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -201,9 +201,9 @@ pub(crate) fn add(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         if providers.is_empty() {
             return Err(RegistryError::invalid("a consumer has no providers").into());
         }
-        providers
-            .iter()
-            .for_each(|provider| put_dependency(&call.tenant, &consumer_id, provider, draft));
+        for provider in &providers {
+            put_dependency(&call.tenant, &consumer_id, provider, draft);
+        }
     }
 
     Ok(deprecation_response())
@@ -218,15 +218,17 @@ pub(crate) fn replace(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             // Reading the row makes concurrent replacements conflict, so that the second one is
             // retried.
             draft.get(&key)?;
-            if !providers.remove(&stored) {
+            let is_still_wanted = providers.remove(&stored);
+            if !is_still_wanted {
                 draft.delete(&key);
                 draft.delete(&tenant.consumer(name_parts(&stored), &consumer_id));
             }
         }
 
-        providers
-            .iter()
-            .for_each(|provider| put_dependency(tenant, &consumer_id, provider, draft));
+        // Only the new providers are left.
+        for provider in &providers {
+            put_dependency(tenant, &consumer_id, provider, draft);
+        }
     }
 
     Ok(deprecation_response())
@@ -345,7 +347,8 @@ fn provider_names(
             ));
         }
 
-        if !names.insert([&consumer.environment, app_id, service_name].map(String::clone)) {
+        let is_new = names.insert([&consumer.environment, app_id, service_name].map(String::clone));
+        if !is_new {
             return Err(RegistryError::invalid(format!(
                 "provider {app_id}/{service_name} is there twice"
             )));

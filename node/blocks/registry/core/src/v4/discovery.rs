@@ -1,4 +1,5 @@
-//! Service discovery: finds the instances of providers.
+//! Service discovery: finds the instances of a *provider* service for a *consumer*, the service
+//! that asks.
 //!
 //! A discovery request filters only services, by version, tags and access rules. The stored
 //! instances of the matching services are copied into the response without being parsed.
@@ -53,6 +54,7 @@ impl<'a> ProviderQuery<'a> {
     ) -> Result<Self, RegistryError> {
         validate::non_empty("appId", app_id, 160)?;
         validate::name("appId", app_id, 160)?;
+        // An alias may be `appId:serviceName`, so 160 + 1 + 128 characters.
         validate::name_or_alias("serviceName", name, 289)?;
 
         let version = VersionRule::parse(version).unwrap_or(VersionRule::ANY);
@@ -125,8 +127,8 @@ pub struct FoundProviders {
     pub tenant: Tenant,
     /// The ids of the services, newest version first.
     pub service_ids: Vec<String>,
-    /// The engine port on which the request arrived. Set only if the providers are the registry's
-    /// own nodes.
+    /// The port of the engine (a tenant space) on which the request arrived. Set only if the
+    /// providers are the registry's own nodes.
     pub engine_port: Option<u16>,
 }
 
@@ -165,7 +167,8 @@ impl FoundProviders {
 
     /// Computes the revision of the response.
     ///
-    /// It changes when an instance changes or other services match, and is the same on every node.
+    /// It changes when an instance changes or a different set of services matches, and is the same
+    /// on every node.
     pub fn revision(&self, history: &str, draft: &Draft<'_>) -> String {
         let mut hash = Xxh3::new();
         hash.update(history.as_bytes());
@@ -245,7 +248,12 @@ pub fn find_instance(
     let tenant = &call.tenant;
     let visible = is_visible(call.settings, tenant, caller, service_id, tags, draft)?;
     let key = tenant.instance(service_id, instance_id);
-    let Some(instance) = draft.scan_raw(&key).next().filter(|_| visible) else {
+    let instance = if visible {
+        draft.scan_raw(&key).next()
+    } else {
+        None
+    };
+    let Some(instance) = instance else {
         let detail =
             format!("provider[{service_id}] has no instance[{instance_id}] for this consumer");
         return Err(RegistryError::new(ErrorCode::InstanceNotExists, detail).into());
@@ -259,8 +267,8 @@ pub fn find_instance(
 
 /// Finds the services that match the query and that the consumer may use.
 ///
-/// Also records that the consumer depends on them, unless they are shared or the account may not
-/// change the consumer. Fails with error 400012 if no service has this name.
+/// Also records that the consumer depends on them, unless they are shared with all tenants or the
+/// account may not change the consumer. Fails with error 400012 if no service has this name.
 pub fn find_providers(
     call: &Call<'_>,
     caller: &DiscoveryCaller,
@@ -270,7 +278,11 @@ pub fn find_providers(
     let ProviderQuery { app_id, name, .. } = query;
     if let Some(versions) = shared_versions(call.settings, [app_id, name], draft)? {
         let providers = select_providers(call, registry_tenant(), caller, query, versions, draft)?;
-        let engine_port = call.request.engine_port().filter(|_| *name == center::NAME);
+        let engine_port = if *name == center::NAME {
+            call.request.engine_port()
+        } else {
+            None
+        };
         return Ok(FoundProviders {
             engine_port,
             ..providers
@@ -354,7 +366,7 @@ fn select_providers(
 
     let is_unknown = versions.is_empty();
     let mut service_ids = version.select(versions);
-    if is_unknown || service_ids.is_empty() && matches!(version, VersionRule::Exact(_)) {
+    if is_unknown || (service_ids.is_empty() && matches!(version, VersionRule::Exact(_))) {
         let detail =
             format!("provider[{app_id}/{name}] does not exist in this environment and version");
         return Err(RegistryError::new(ErrorCode::ServiceNotExists, detail).into());
@@ -413,16 +425,19 @@ pub fn parse_tags(request: &RegistryRequest) -> Result<Vec<&str>, RegistryError>
         )));
     }
 
-    tags.iter().try_for_each(|tag| validate::tag(tag))?;
+    for tag in &tags {
+        validate::tag(tag)?;
+    }
     Ok(tags)
 }
 
 /// Returns the revision that the client has cached, unless it requests a full response.
 fn client_revision(request: &RegistryRequest) -> Option<&str> {
     let is_set = |name| matches!(request.query(name), Some("1" | "true"));
-    request
-        .query("rev")
-        .filter(|_| !is_set("noCache") && !is_set("cacheOnly"))
+    if is_set("noCache") || is_set("cacheOnly") {
+        return None;
+    }
+    request.query("rev")
 }
 
 /// Responds with the instances of these providers, or 304 if the client has them already.

@@ -1,4 +1,5 @@
-//! The endpoint that checks whether a service or a contract exists.
+//! The endpoint that checks whether a service or a contract exists. It returns the service's id,
+//! and for a contract its checksum, so that a client need not register them again.
 
 use serde::Serialize;
 
@@ -39,6 +40,7 @@ fn find_service(call: &Call<'_>, draft: &Draft<'_>) -> Handled {
     validate::environment(environment)?;
     validate::non_empty("appId", app_id, 160)?;
     validate::name("appId", app_id, 160)?;
+    // An alias may be `appId:serviceName`, so 160 + 1 + 128 characters.
     validate::name_or_alias("serviceName", name, 289)?;
     let rule = VersionRule::parse(version)
         .ok_or_else(|| RegistryError::invalid("version is no version like 1.0.0"))?;

@@ -55,7 +55,7 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         tags: draft.peek(&tenant.tags(service_id))?.unwrap_or_default(),
         micro_service_versions: versions
             .into_iter()
-            .filter_map(|(mut texts, _)| texts.pop())
+            .filter_map(|(mut key_parts, _)| key_parts.pop())
             .collect(),
         micro_service: service,
         statics: None,
@@ -123,7 +123,7 @@ fn filter_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<MicroServic
     let matches = |name: &str, value: &str| {
         call.request
             .query(name)
-            .is_none_or(|filter| [value, ""].contains(&filter))
+            .is_none_or(|filter| filter.is_empty() || filter == value)
     };
     let with_shared = matches!(call.request.query("withShared"), Some("true" | "1"));
     let properties = parse_property_filters(call)?;
@@ -232,10 +232,9 @@ fn build_detail(
         });
     } else if parts.includes("instances") {
         detail.instances = draft.scan(&tenant.instances(service_id))?;
-        detail
-            .instances
-            .iter_mut()
-            .for_each(|instance| instance.properties.clear());
+        for instance in &mut detail.instances {
+            instance.properties.clear();
+        }
     }
 
     service.schemas.clear();

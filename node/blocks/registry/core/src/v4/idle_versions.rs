@@ -45,6 +45,7 @@ impl IdleVersions {
         now: Duration,
     ) -> Vec<ServiceVersion> {
         let idle = idle_versions(store, retained_versions).map(|(version, last_change)| {
+            // If its instances have changed since the last scan, the idle time begins again.
             let previous = self
                 .versions
                 .get(&version)
@@ -121,15 +122,17 @@ fn is_untouched_nacos_service(store: &RowStore, tenant: &Tenant, id: &str) -> bo
     let service = store
         .get(tenant.service(id).bytes())
         .and_then(|row| read::<MicroService>(row.value()).ok());
-    service.is_some_and(|service| {
+    let is_unchanged_from_nacos = service.is_some_and(|service| {
         service.is_from_nacos() && service.mod_timestamp == service.timestamp
-    }) && [
-        tenant.schemas(id).bytes(),
-        tenant.rules(id).bytes(),
-        tenant.tags(id).bytes(),
-    ]
-    .iter()
-    .all(|prefix| store.scan(prefix).next().is_none())
+    });
+    if !is_unchanged_from_nacos {
+        return false;
+    }
+
+    let has_rows = |prefix: &[u8]| store.scan(prefix).next().is_some();
+    !has_rows(tenant.schemas(id).bytes())
+        && !has_rows(tenant.rules(id).bytes())
+        && !has_rows(tenant.tags(id).bytes())
 }
 
 #[cfg(test)]

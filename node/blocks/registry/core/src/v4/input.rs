@@ -1,4 +1,4 @@
-//! Reads the bodies of requests.
+//! Reads the JSON bodies of requests to ServiceComb's registry API, within size limits.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use crate::call::Call;
 use crate::error::RegistryError;
 use crate::json;
 
-/// The maximum size of a body, in bytes. These limits are those of the original registry.
+/// The maximum size of a body, in bytes. These limits are those of ServiceComb's Service Center.
 pub const MAX_BODY: usize = 2_097_152;
 pub const MAX_INSTANCE: usize = 5 * 1024;
 pub const MAX_PROPERTIES: usize = 3 * 1024;
 
-/// The names of all fields in the bodies of requests.
+/// The names of all fields in the bodies of requests, which `json::read` accepts in any case.
 const FIELD_NAMES: [&str; 62] = [
     "service",
     "services",

@@ -1,8 +1,8 @@
 //! Instances of services: register, change, remove, and their heartbeats.
 //!
-//! Every change of an instance also writes `Tenant::instance_change`, because the revision of a
-//! discovery response comes from it. A heartbeat writes nothing: it renews a lease of the
-//! [`LeaseTable`](super::leases::LeaseTable).
+//! Every change of an instance also writes its service's marker row, `Tenant::instance_change`,
+//! because the revision of a discovery response comes from it. A heartbeat writes nothing: it
+//! renews a lease of the [`LeaseTable`](super::leases::LeaseTable).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,7 +83,7 @@ pub(crate) fn add(
     instances: Vec<MicroServiceInstance>,
     draft: &mut Draft<'_>,
 ) -> Result<Vec<String>, Failure> {
-    // A restarted node may have the same id but other ports or properties. Only then is the row
+    // A restarted node may have the same id but different ports or properties. Only then is the row
     // replaced.
     let should_replace = |stored: &MicroServiceInstance, instance: &MicroServiceInstance| {
         let has_same_properties = instance.properties.iter().all(|(name, value)| {
@@ -260,7 +260,7 @@ pub(crate) fn unregister(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::empty())
 }
 
-/// Removes the instances of these rows, whose leases have ended.
+/// Removes the instances with these row keys, whose leases have expired.
 ///
 /// # Errors
 ///
@@ -297,7 +297,8 @@ pub(crate) fn put_status(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     })
 }
 
-/// `PUT microservices/{id}/instances/{id}/properties`: replaces all properties but those of nodes.
+/// `PUT microservices/{id}/instances/{id}/properties`: replaces all properties but the reserved
+/// ones that nodes set.
 pub(crate) fn put_properties(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let PropertiesBody { mut properties } = input::parse_body(call, MAX_PROPERTIES)?;
     properties.extend(call.settings.instance_properties.clone());
@@ -427,18 +428,14 @@ pub(crate) fn heartbeats(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         return Err(RegistryError::invalid("Request format invalid.").into());
     }
 
-    let renew_item = |mut item: HeartbeatItem| {
-        let result = renew(
-            &call.tenant.instance(&item.service_id, &item.instance_id),
-            draft,
-        );
-        item.err_message = result
-            .err()
-            .map(|error| error.to_string())
-            .unwrap_or_default();
-        item
-    };
-    let results: Vec<HeartbeatItem> = instances.into_iter().map(renew_item).collect();
+    let mut results = Vec::with_capacity(instances.len());
+    for mut item in instances {
+        let key = call.tenant.instance(&item.service_id, &item.instance_id);
+        if let Err(error) = renew(&key, draft) {
+            item.err_message = error.to_string();
+        }
+        results.push(item);
+    }
     Ok(HandlerResponse::json(&BTreeMap::from([(
         "instances",
         results,

@@ -37,7 +37,7 @@ use crate::keys::RegistryTable;
 use crate::model::HealthCheck;
 use crate::store::{RowChange, RowStore};
 
-/// How long an instance stays after its lease has ended, as in the original registry.
+/// How long an instance stays after its lease has expired, as in ServiceComb's Service Center.
 const EXPIRY_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// The minimum number of leases for the protection against mass expiry to apply.
 const MIN_PROTECTED: usize = 6;
@@ -139,7 +139,7 @@ impl LeaseTable {
 
     /// Begins or ends a lease if the change adds or removes an instance.
     pub fn apply_change(&mut self, change: &RowChange, now: Duration) {
-        if change.key.first() != Some(&(RegistryTable::Instance as u8)) {
+        if !RegistryTable::Instance.contains(&change.key) {
             return;
         }
 
@@ -187,7 +187,9 @@ impl LeaseTable {
     /// Renews the lease of an instance. If it has none, the instance is gone, and nothing happens.
     pub fn renew(&mut self, key: &[u8], now: Duration) {
         if let Some(lease) = self.leases.get_mut(key) {
-            self.unresponsive_count -= usize::from(lease.phase != LeasePhase::Live);
+            if lease.phase != LeasePhase::Live {
+                self.unresponsive_count -= 1;
+            }
             lease.renew(now);
         }
     }
@@ -195,14 +197,18 @@ impl LeaseTable {
     pub(crate) fn end(&mut self, key: &[u8]) {
         self.pulled.remove(key);
         if let Some((key, lease)) = self.leases.remove_entry(key) {
-            self.unresponsive_count -= usize::from(lease.phase != LeasePhase::Live);
+            if lease.phase != LeasePhase::Live {
+                self.unresponsive_count -= 1;
+            }
             self.timers.remove(&(lease.timer, key));
         }
     }
 
     /// Gives every instance a full lease again.
     pub fn restart(&mut self, now: Duration) {
-        self.leases.values_mut().for_each(|lease| lease.renew(now));
+        for lease in self.leases.values_mut() {
+            lease.renew(now);
+        }
         self.unresponsive_count = 0;
     }
 
@@ -232,6 +238,7 @@ impl LeaseTable {
                 break;
             };
 
+            // At least 80 % are unresponsive: see the module's documentation.
             let is_mass_expiry = self.leases.len() >= MIN_PROTECTED
                 && self.unresponsive_count * 5 >= self.leases.len() * 4;
             let Some(lease) = self.leases.get_mut(&key) else {
@@ -239,6 +246,7 @@ impl LeaseTable {
             };
 
             (lease.phase, lease.timer) = match lease.phase {
+                // A heartbeat has come since the timer was set.
                 LeasePhase::Live if lease.unresponsive_at() > due_at => {
                     (LeasePhase::Live, lease.unresponsive_at())
                 }

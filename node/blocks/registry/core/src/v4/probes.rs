@@ -30,13 +30,15 @@ impl InstanceProbe {
 
     /// Builds the probe for an instance.
     ///
-    /// The host is that of the first endpoint, or else the host name. Only the path and query of
-    /// `healthCheck.url` are used.
+    /// The host is that of the first `rest` endpoint, or else of any endpoint, or else the host
+    /// name. Only the path and query of `healthCheck.url` are used.
     fn for_instance(instance: &MicroServiceInstance) -> Option<Self> {
         let check = instance.health_check.as_ref()?;
 
-        let as_rest_url =
-            |endpoint: &String| endpoint_url(&format!("rest:{}", endpoint.split_once(':')?.1));
+        let as_rest_url = |endpoint: &String| {
+            let (_scheme, address) = endpoint.split_once(':')?;
+            endpoint_url(&format!("rest:{address}"))
+        };
         let endpoints = || instance.endpoints.iter();
         let url = endpoints()
             .find_map(|endpoint| endpoint_url(endpoint))
@@ -61,7 +63,7 @@ impl InstanceProbe {
     }
 }
 
-/// Returns the URL to which a document's path is appended. A URL with `?` or `#` is rejected,
+/// Returns the URL to which a document's path is appended. A URL with `?`, `#` or `;` is rejected,
 /// because it would cut that path off.
 pub(crate) fn base_url(instance: &MicroServiceInstance) -> Option<String> {
     let url = instance

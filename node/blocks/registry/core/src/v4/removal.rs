@@ -1,4 +1,5 @@
-//! Deletes services, with everything that belongs to them.
+//! Deletes services, with everything that belongs to them: on request, when they have been idle, or
+//! when a restore replaces them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,9 +66,9 @@ pub(crate) fn delete_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         );
         return Err(RegistryError::invalid(detail).into());
     }
-    service_ids
-        .iter()
-        .try_for_each(|service_id| validate::service_id(service_id))?;
+    for service_id in &service_ids {
+        validate::service_id(service_id)?;
+    }
 
     let mut results = Vec::new();
     for service_id in service_ids {

@@ -1,4 +1,4 @@
-//! The endpoints of this API, and the node at which each handler runs.
+//! The endpoints of ServiceComb's registry API, and the node at which each handler runs.
 
 use super::{
     admin, batch_find, dependencies, discovery, existence, govern, instances, removal, rules,

@@ -1,4 +1,8 @@
-//! The keys of the rows that this API uses.
+//! The row keys of ServiceComb's registry API: services, instances, contracts, tags, rules and
+//! dependencies.
+//!
+//! Most keys begin with the tenant, so they are built by methods of `Tenant`. A key with fewer
+//! parts than its table has is the prefix for a scan.
 
 use std::collections::BTreeMap;
 

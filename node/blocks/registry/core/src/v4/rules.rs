@@ -64,7 +64,8 @@ pub fn post(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         .get(&call.tenant.service(call.parameter(1)))?
         .is_none()
     {
-        // All other endpoints respond with error 400012.
+        // For a missing service, this endpoint responds with error 400001, and all others
+        // with 400012.
         return Err(RegistryError::invalid("Service does not exist.").into());
     }
 
@@ -213,6 +214,7 @@ fn validate_rule(rule: &AccessRule) -> Result<(), RegistryError> {
         .iter()
         .any(|name| name.eq_ignore_ascii_case(attribute))
     {
+        // The attribute is unknown, so this fails, with an error that lists the valid ones.
         validate::one_of("attribute", attribute, &ATTRIBUTES)?;
     }
 

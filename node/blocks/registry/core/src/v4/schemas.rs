@@ -1,9 +1,10 @@
-//! The contracts of a service. The API calls them schemas.
+//! The contracts (API descriptions) of a service. ServiceComb's API calls them schemas, and their
+//! checksum a *summary*.
 //!
 //! The service lists the ids of its schemas; a schema gets its text and summary later. If the
 //! operator turns [`RegistrySettings::schemas_editable`] off, both are final in production, so that
 //! consumers can rely on them. Every change writes the service's row, too. So concurrent changes of
-//! one service's schemas, and its deletion, are in conflict.
+//! one service's schemas, and its deletion, conflict with each other.
 //!
 //! [`RegistrySettings::schemas_editable`]: crate::RegistrySettings::schemas_editable
 
@@ -156,7 +157,8 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         return Err(RegistryError::new(ErrorCode::NotEnoughQuota, detail).into());
     }
 
-    if store(&call.tenant, &service, &schema, record, draft)? {
+    let has_changed = store(&call.tenant, &service, &schema, record, draft)?;
+    if has_changed {
         if !is_listed {
             service.schemas.push(schema.schema_id);
         }
@@ -243,7 +245,7 @@ pub fn delete_domain(domain: &str, draft: &mut Draft<'_>) -> Result<(), Failure>
     for (key_parts, record) in draft.scan_with_keys(&prefix)? {
         if let Ok([domain, project, service_id, schema_id]) = <[String; 4]>::try_from(key_parts) {
             let tenant = Tenant { domain, project };
-            // The commit is refused if one of its schemas changes meanwhile.
+            // Reading the service makes the commit fail if one of its schemas changes meanwhile.
             draft.get(&tenant.service(&service_id))?;
             schemas.push((tenant, service_id, schema_id, record.digest));
         }

@@ -1,4 +1,5 @@
-//! Services: create, read, change, delete.
+//! The endpoints that create, read and change services in ServiceComb's registry API. `removal`
+//! deletes them.
 
 use std::collections::BTreeMap;
 
@@ -135,7 +136,8 @@ pub fn put_if_absent(
     Ok(service.service_id)
 }
 
-/// Derives a service id as the original registry does. Clients rely on getting the same id again.
+/// Derives a service id as ServiceComb's Service Center does. Clients rely on getting the same id
+/// again.
 pub fn derive_id(tenant: &Tenant, key: VersionKey<'_>) -> String {
     let VersionKey {
         environment,
@@ -231,6 +233,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         return Ok(HandlerResponse::json(&ListServicesBody { services }));
     }
 
+    // The caller sees all services, so their rows are copied into the response without parsing.
     let hidden = if with_shared {
         Vec::new()
     } else {

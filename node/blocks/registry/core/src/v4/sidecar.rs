@@ -1,4 +1,5 @@
-//! Builds the requests with which a node registers its app as a service.
+//! Builds the requests with which a node registers its app as a service, so that clients of the
+//! registry find an app that has no registry SDK.
 
 use std::collections::BTreeMap;
 

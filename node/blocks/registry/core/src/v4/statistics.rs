@@ -111,7 +111,8 @@ pub fn apps(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
     let services = unshared_services(call, draft)?.into_iter();
     let matching = services.filter(|service| {
-        ["", &*service.environment].contains(&environment) && call.access.may_see(service)
+        let is_in_environment = environment.is_empty() || environment == service.environment;
+        is_in_environment && call.access.may_see(service)
     });
     Ok(HandlerResponse::json(&AppList {
         app_ids: matching.map(|service| service.app_id).collect(),

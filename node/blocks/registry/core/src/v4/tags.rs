@@ -48,7 +48,8 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let mut tags = draft
         .get(&call.tenant.tags(&service.service_id))?
         .unwrap_or_default();
-    value.clone_into(tags.get_mut(key).ok_or_else(|| tag_not_found(key))?);
+    let stored_value = tags.get_mut(key).ok_or_else(|| tag_not_found(key))?;
+    value.clone_into(stored_value);
     replace(call, &service.service_id, &tags, draft)?;
     Ok(HandlerResponse::empty())
 }
@@ -56,7 +57,9 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// `DELETE microservices/{id}/tags/{key},{key}`: deletes all of them, or none if one is missing.
 pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let keys: BTreeSet<&str> = call.parameter(3).split(',').collect();
-    keys.iter().try_for_each(|key| validate::tag(key))?;
+    for key in &keys {
+        validate::tag(key)?;
+    }
 
     let service = require_service(call, draft)?;
     let mut tags = draft

@@ -1,4 +1,5 @@
-//! Validates the fields of requests. The rules are those of the original registry.
+//! Validates the fields of requests. The rules are those of the original registry, ServiceComb's
+//! Service Center.
 
 use crate::error::{ErrorCode, RegistryError};
 use crate::model::ENVIRONMENTS;

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 const MAX_PARTS: usize = 4;
 const MAX_PART: u64 = 32_767;
+/// Two versions of 64 characters, and the dash between them.
 const MAX_RULE_LEN: usize = 129;
 
 /// Packs a version into a number that sorts in version order.
@@ -13,7 +14,11 @@ pub fn version_number(version: &str) -> Option<u64> {
     let mut parts = version.split('.');
     let mut number = 0;
     for _ in 0..MAX_PARTS {
-        number = number << 16 | parts.next().map_or(Some(0), parse_part)?;
+        let part = match parts.next() {
+            Some(part) => parse_part(part)?,
+            None => 0,
+        };
+        number = (number << 16) | part;
     }
     parts.next().is_none().then_some(number)
 }

@@ -7,7 +7,7 @@
 //! | action | meaning |
 //! |---|---|
 //! | `CREATE`, `UPDATE`, `DELETE` | the instance in the frame is new, has changed, is gone |
-//! | `EXPIRE` | the consumer may see other instances now: it has to find the provider again |
+//! | `EXPIRE` | the consumer may see different instances now: it has to find the provider again |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -137,13 +137,14 @@ fn existing_instance_frames(
             continue;
         }
 
-        let admitted = admission(tenant, &consumer, &provider, rows)?;
-        if admitted.is_none() {
-            page.frames
-                .push(frame_text("EXPIRE", tenant, &provider, b"{}"));
-        }
-        if admitted != Some(true) {
-            continue;
+        match admission(tenant, &consumer, &provider, rows)? {
+            Some(true) => {}
+            Some(false) => continue,
+            None => {
+                page.frames
+                    .push(frame_text("EXPIRE", tenant, &provider, b"{}"));
+                continue;
+            }
         }
 
         for (key, instance) in instances {
@@ -213,6 +214,7 @@ fn push_dependency_frames(
             .collect();
 
         if !new_keys.is_empty() && is_watched(&tenant, &consumer_id) {
+            // After domain, project and consumer id, a key has the name of the provider.
             let is_new = |provider: &MicroService| {
                 new_keys
                     .iter()
@@ -227,6 +229,7 @@ fn push_dependency_frames(
                 text,
             };
             frames.extend(page.frames.into_iter().map(frame));
+            // There are too many instances for one page, so the consumer must discover them itself.
             if page.next.is_some() {
                 frames.extend(expire_frames(&tenant, &consumer_id, rows, is_new)?);
             }
@@ -304,7 +307,7 @@ fn implied_instance_changes(changes: &[RowChange], rows: &Draft<'_>) -> Vec<RowC
 
 /// Whether the consumer may use the provider. Returns `None` if the rules exceed the budget, in
 /// which case the consumer must find the provider again. That request has a larger budget, and does
-/// not run on a worker.
+/// not run on a worker thread of the async runtime.
 fn admission(
     tenant: &Tenant,
     consumer: &MicroService,
@@ -380,7 +383,7 @@ fn removed_rows(changes: &[RowChange]) -> RowStore {
     for change in changes.iter().filter(|change| change.after.is_none()) {
         let is_needed = RegistryTable::Service.contains(&change.key)
             || RegistryTable::Consumer.contains(&change.key);
-        if let Some(row) = change.before.as_ref().filter(|_| is_needed) {
+        if is_needed && let Some(row) = &change.before {
             removed.put(row.clone());
         }
     }
@@ -441,6 +444,7 @@ impl Audience {
             }
         }
 
+        // Only the undecided consumers are left in `self`.
         let expiry = self.frame("EXPIRE", b"{}");
         Ok((
             Self {

@@ -1,7 +1,7 @@
-//! The configuration values of kie, for operators.
+//! Lets operators list and change the values of kie, ServiceComb's configuration service.
 //!
-//! The list comes from this node's rows. Everything else is a request of the node to kie's own API,
-//! so its checks, revisions and long polls apply.
+//! The list comes from this node's rows. For everything else the node calls kie's own API, so that
+//! kie's checks, revisions and long polls apply.
 
 use std::collections::BTreeMap;
 
@@ -131,7 +131,8 @@ pub async fn history(
     let NamedKieValue { tenant, id, .. } =
         NamedKieValue::new(request.domain, request.project, request.key, request.labels)?;
 
-    // For a value that does not exist, kie's history returns 500.
+    // For a value that does not exist, kie's history returns 500. Reading the value first yields a
+    // 404 instead.
     call_kie(
         registry,
         &tenant,

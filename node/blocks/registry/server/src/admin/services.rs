@@ -1,5 +1,5 @@
-//! Lists of the service registry, for all tenants. The node reads them from its own copy of the
-//! rows.
+//! Lists services, instances, contracts and methods of all tenants for operators, from this node's
+//! copy of the registry's rows. Also resets the password of the account `root`.
 
 use callboard_admin::cluster::{
     CatalogueMethodRow, InstancesAnswer, MethodsAnswer, NewRootPassword, RegisteredService,

@@ -1,4 +1,7 @@
-//! Handles the requests of one connection.
+//! Handles the unary requests on one connection of a Nacos client.
+//!
+//! Most of them run in the connection's session, which holds the client's instances and
+//! subscriptions for as long as its gRPC stream is open (`session.rs`).
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -79,7 +82,8 @@ impl NacosConnection {
                 // Subscribe before reading, so that no change is missed in between.
                 session.subscribe(&interests, login)?;
                 let fields = run(&session, operation, name).await?;
-                // A client that has connected again ignores this response, and waits for a push.
+                // A client that has reconnected ignores this response and waits for a push, so it
+                // gets one even without a change.
                 if let [service @ NacosInterest::Service(..)] = &*interests {
                     session.push_again(service);
                 }

@@ -17,7 +17,7 @@ const MAX_METADATA_BYTES: usize = 16 << 10;
 /// A message as gRPC carries it.
 #[derive(Clone, PartialEq, Message)]
 pub struct NacosEnvelope {
-    /// An [`EnvelopeMetadata`], which is decoded when its size is known.
+    /// An [`EnvelopeMetadata`], kept as bytes so that its size can be checked before it is decoded.
     #[prost(bytes = "bytes", tag = "2")]
     metadata: Bytes,
     /// The body, whose value is JSON.

@@ -1,4 +1,8 @@
-//! The two gRPC methods of Nacos: one for all requests, and one for the stream.
+//! The two gRPC methods of Nacos: a unary one for all requests, and a stream on which the node
+//! pushes changes.
+//!
+//! Opening the stream begins a session, which holds the client's instances and subscriptions until
+//! the stream ends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,13 +56,16 @@ impl NacosConnection {
                 "this port serves only clients of Nacos",
             )),
         };
-        result.map_or_else(GrpcStatus::into_response, |body| {
-            let mut response = Response::new(body);
-            response
-                .headers_mut()
-                .insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
-            response
-        })
+        match result {
+            Ok(body) => {
+                let mut response = Response::new(body);
+                response
+                    .headers_mut()
+                    .insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+                response
+            }
+            Err(status) => status.into_response(),
+        }
     }
 
     async fn handle_unary(&self, body: Body) -> Result<Body, GrpcStatus> {
@@ -98,14 +105,17 @@ impl NacosConnection {
                 "the stream must begin with a ConnectionSetupRequest",
             ));
         };
-        let ack = wants_ack
-            .then(|| NacosEnvelope::frame(NacosMessage::setup_ack()))
-            .transpose()?;
+        let ack = if wants_ack {
+            Some(NacosEnvelope::frame(NacosMessage::setup_ack())?)
+        } else {
+            None
+        };
 
+        let is_internal = false;
         parts
             .router
             .readiness
-            .wait(false)
+            .wait(is_internal)
             .await
             .map_err(|reason| GrpcStatus::new(Code::Unavailable, reason))?;
 
@@ -119,11 +129,8 @@ impl NacosConnection {
             .sessions
             .open(client, self.audience)
             .ok_or_else(too_many)?;
-        if let Some(previous) = self
-            .session
-            .send_replace(Some(Arc::downgrade(&session)))
-            .and_then(|weak| weak.upgrade())
-        {
+        let previous = self.session.send_replace(Some(Arc::downgrade(&session)));
+        if let Some(previous) = previous.and_then(|weak| weak.upgrade()) {
             previous.dismissed.cancel();
         }
 
@@ -145,6 +152,7 @@ impl NacosConnection {
                     "the session of a client of Nacos has ended"
                 );
                 sessions.close(&session);
+                // A dismissed client keeps its instances, to take them over when it reconnects.
                 if end == SessionEnd::Left {
                     sessions
                         .parts

@@ -1,4 +1,7 @@
 //! The session of one Nacos client: its registered instances and its subscriptions.
+//!
+//! Nacos ties both to the client's gRPC stream. While the session lasts, the node renews the leases
+//! of the instances (`sessions.rs`) and pushes changes (`stream.rs`).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -44,11 +47,12 @@ pub struct NacosSession {
     /// The address of the client.
     pub client: String,
     audience: RegistryAudience,
+    /// The subscriptions whose changes have not been pushed yet.
     pub pending: Arc<PendingPushes>,
-    /// How many checks have passed since the last message of the client.
+    /// The number of liveness checks since the last message of the client.
     pub idle_checks: AtomicU32,
-    /// Ends the stream. The instances stay until their leases end, so that the client can take them
-    /// over.
+    /// Cancelled when the node ends the session, which closes the stream. The instances stay until
+    /// their leases expire, so that the client can take them over after it reconnects.
     pub dismissed: CancellationToken,
     /// Registrations run one at a time, so that `holdings` has the result of the last one.
     registering: tokio::sync::Mutex<()>,
@@ -57,8 +61,8 @@ pub struct NacosSession {
 
 #[derive(Default)]
 struct SessionHoldings {
-    /// The login of the last registration or subscription. Like a websocket, a session outlives the
-    /// time limit of this token.
+    /// The login of the last registration or subscription. Like a websocket, a session stays open
+    /// after this token expires.
     login: NacosLogin,
     instances: HashMap<NacosName, Vec<LeaseName>>,
     subscriptions: HashMap<Arc<NacosInterest>, NacosSubscription>,
@@ -117,10 +121,11 @@ impl NacosSession {
 
         let mut holdings = self.holdings.lock();
         holdings.login = login.clone();
-        match leases.is_empty() {
-            true => holdings.instances.remove(name),
-            false => holdings.instances.insert(name.clone(), leases),
-        };
+        if leases.is_empty() {
+            holdings.instances.remove(name);
+        } else {
+            holdings.instances.insert(name.clone(), leases);
+        }
         Ok(response)
     }
 
@@ -145,20 +150,22 @@ impl NacosSession {
 
             let subject = interest.subject(&domain);
             let interest = Arc::new(interest.clone());
-            let subscription = (self.parts.subscribers)
-                .subscribe(
-                    &self.client,
-                    subject,
-                    interest.clone(),
-                    self.pending.clone(),
-                )
-                .filter(|_| holdings.subscriptions.len() < MAX_PER_SESSION)
-                .ok_or_else(|| {
-                    NacosRefusal::over_limit(
+            let subscription = self.parts.subscribers.subscribe(
+                &self.client,
+                subject,
+                interest.clone(),
+                self.pending.clone(),
+            );
+            match subscription {
+                Some(subscription) if holdings.subscriptions.len() < MAX_PER_SESSION => {
+                    holdings.subscriptions.insert(interest, subscription);
+                }
+                Some(_) | None => {
+                    return Err(NacosRefusal::over_limit(
                         "the connection or its address has too many subscriptions",
-                    )
-                })?;
-            holdings.subscriptions.insert(interest, subscription);
+                    ));
+                }
+            }
         }
         Ok(())
     }
@@ -190,10 +197,11 @@ impl NacosSession {
     ) -> Result<String, NacosRefusal> {
         let request = self.build_request(operation, name, login);
         let settings = self.parts.router.settings.get();
+        let no_large_rows = |_: &Bytes| None;
         match admit(
             &request,
             &settings,
-            &Draft::new(&self.parts.rows.read(), &|_| None, 0),
+            &Draft::new(&self.parts.rows.read(), &no_large_rows, 0),
         ) {
             Ok((call, _)) => Ok(call.tenant.domain),
             Err(failure) => Err(failure_response(&request, failure).into()),
@@ -220,8 +228,8 @@ impl NacosSession {
             .collect()
     }
 
-    /// Whether the client believes that it has one of these instances. A running registration may
-    /// have replaced them.
+    /// Whether the client believes that it still has one of the instances in `gone`. Returns
+    /// `false` while a registration runs, because that may have replaced them.
     pub fn relies_on(&self, gone: &HashSet<LeaseName>) -> bool {
         let Ok(_guard) = self.registering.try_lock() else {
             return false;
@@ -234,8 +242,8 @@ impl NacosSession {
             .any(|lease| gone.contains(lease))
     }
 
-    /// Removes the instances of a client that has left. Those that cannot be removed now end with
-    /// their leases.
+    /// Removes the instances of a client that has left. Those that cannot be removed now expire
+    /// with their leases.
     pub async fn withdraw(&self) {
         let _guard = self.registering.lock().await;
         let remove = |name: NacosName| async move {
@@ -283,7 +291,7 @@ impl NacosSession {
     }
 
     async fn execute(&self, request: RegistryRequest) -> Result<Bytes, NacosRefusal> {
-        // Boxed, because the task of each stream has this future.
+        // Boxed, because this large future would otherwise be part of the task of every stream.
         let response = Box::pin(self.parts.router.dispatch(request)).await;
         self.parts.names.on_response(&response);
         if response.status.is_success() {

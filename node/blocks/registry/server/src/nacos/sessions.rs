@@ -1,5 +1,8 @@
-//! Tracks the sessions of this node, and renews the leases of their instances in batches. Renewals
-//! write nothing to the log.
+//! Tracks the sessions of the Nacos clients at this node, and renews the leases of their instances
+//! in batches.
+//!
+//! An open session stands in for the heartbeats of its instances. Renewals write nothing to the
+//! log.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -91,20 +94,20 @@ impl NacosSessions {
                 .values()
                 .map(|(session, _)| session.clone())
                 .collect();
-            failures = if sessions.is_empty() || self.renew(&sessions).await {
-                0
-            } else {
-                failures + 1
-            };
+            if sessions.is_empty() || self.renew(&sessions).await {
+                failures = 0;
+                continue;
+            }
 
+            failures += 1;
             if failures == MAX_FAILURES {
                 tracing::warn!(
                     "the registry has no leader that can be reached: clients of Nacos must try \
                      another node"
                 );
-                sessions
-                    .iter()
-                    .for_each(|session| session.dismissed.cancel());
+                for session in &sessions {
+                    session.dismissed.cancel();
+                }
                 failures = 0;
             }
         }
@@ -120,6 +123,7 @@ impl NacosSessions {
             .flat_map(|session| session.leases())
             .collect();
         if leases.is_empty() {
+            // There is nothing to renew, but subscribers also need a node that reaches the leader.
             return self.parts.router.leader.catch_up().await;
         }
 

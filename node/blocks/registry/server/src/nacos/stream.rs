@@ -1,4 +1,5 @@
-//! The stream of a session: pushes changes, and notices when the session ends.
+//! The gRPC stream of a Nacos client's session: pushes changes of what the client has subscribed
+//! to, and notices when the session must end.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -33,7 +34,7 @@ const MAX_IDLE_CHECKS: u32 = 5;
 pub enum SessionEnd {
     /// The client has closed its stream, or is unresponsive.
     Left,
-    /// The client must connect again.
+    /// The node has ended the session, and the client must reconnect.
     Dismissed,
 }
 
@@ -83,7 +84,8 @@ impl SessionStream<'_> {
         }
     }
 
-    /// Waits until the client may no longer have its instances, or until apps get other domains.
+    /// Waits until the client loses the right to register one of its instances, or until
+    /// `--name-owners` is switched, which moves apps to different domains.
     async fn wait_until_revoked(&self) {
         let Self { session, .. } = self;
         let mut changes = session.parts.watchers.access_changes();
@@ -114,6 +116,8 @@ impl SessionStream<'_> {
         }
     }
 
+    /// Pushes one change, if the client may still read it. Subscribers share `hosts`, so that only
+    /// the first of them reads the instances of the service.
     async fn push(&self, interest: &NacosInterest, hosts: SharedHosts) -> Result<(), SessionEnd> {
         let (read, name) = interest.read_operation();
         let login = self.session.login();

@@ -1,4 +1,5 @@
-//! Parses the JSON bodies of the state API into the messages of the gRPC API. Pure code.
+//! Parses the JSON bodies of the state API into the messages of the gRPC API, so that both
+//! protocols share one implementation.
 
 use std::collections::BTreeMap;
 

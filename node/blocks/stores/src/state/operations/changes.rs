@@ -1,4 +1,5 @@
-//! Turns the changes of a request into the operations of one command.
+//! Turns the sets and deletes of a state request into the operations of one log command, with
+//! preconditions for their etags.
 
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ impl StateChange {
     }
 }
 
-/// The changes in one bucket.
+/// The changes in one bucket, the unit of keys that can commit together.
 #[derive(Default)]
 pub struct StateChanges {
     /// The preconditions, which are checked before any of the operations.
@@ -58,13 +59,14 @@ impl StateChanges {
                 let default_expiry = store
                     .time_to_live
                     .map(|seconds| now.saturating_add(Duration::from_secs(seconds.into())));
-                let expires_at = metadata
-                    .get(TTL)
-                    .map_or(Ok(default_expiry), |ttl| expiry_from_ttl(ttl, now))?;
-                let value = store
-                    .encryption
-                    .as_ref()
-                    .map_or(value.clone(), |encryption| encryption.seal(&value).into());
+                let expires_at = match metadata.get(TTL) {
+                    Some(ttl) => expiry_from_ttl(ttl, now)?,
+                    None => default_expiry,
+                };
+                let value = match &store.encryption {
+                    Some(encryption) => encryption.seal(&value).into(),
+                    None => value,
+                };
                 ActorOp::Upsert {
                     key,
                     value,
@@ -83,7 +85,7 @@ impl StateChanges {
 
 /// Returns the precondition of a change. If it has an etag, that must be the current one. With
 /// first-write concurrency and no etag, the key must not exist. With last-write concurrency, Dapr's
-/// store for Redis ignores the etag of a value.
+/// store for Redis ignores the etag of a value, so a Component of that type does so here, too.
 fn precondition(change: &StateChange, is_redis: bool) -> Result<Option<ActorOp>, InvalidChange> {
     let item = change.item();
     let etag = item.etag.as_ref().map_or("", |etag| etag.value.as_str());

@@ -1,7 +1,7 @@
 //! The errors of the state API. They have Dapr's texts, and the details that clients look for.
 //!
-//! As for actors, exceeded limits, a missing owner and unknown outcomes have the same errors for
-//! all operations.
+//! Exceeded limits, a missing owner and unknown outcomes give the same errors for all operations,
+//! as they do in the actor API.
 
 use std::fmt::Display;
 use std::sync::Arc;

@@ -1,13 +1,14 @@
 //! Ensures that `partitionBy` does not change on a store that has values. With the other setting,
 //! no request would find them.
 //!
-//! The *common bucket* of a store and prefix, the one without a partition key, shows which setting
-//! has been used:
+//! The setting chooses the *bucket* of a key, the set of keys that is stored together. The *common
+//! bucket* of a store and prefix, the one without a partition key, shows which setting has been
+//! used:
 //!
+//! - With `key`, it has only the *mark*, a reserved key. A node writes that before its first value,
+//!   and then checks that no value was written there meanwhile.
 //! - With `prefix`, it has the values. Each write there has the condition that the bucket has no
 //!   mark.
-//! - With `key`, it has only the mark. A node writes that before its first value, and then checks
-//!   that no value was written meanwhile.
 //!
 //! So of two nodes with different settings, at most one gets a write through. A request that names
 //! a partition key has the same bucket with both settings, and needs no check. Neither does a read
@@ -36,7 +37,7 @@ use crate::state::layouts::{CachedLayout, StoredLayout};
 /// How long the layout of a common bucket is cached. An import or an operator may change it.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a refresh may take before the cached layout is used. A store that is spread over many
-/// partitions must not depend on this one.
+/// partitions must not depend on the one that has its common bucket.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Adds the precondition "no mark" to a write of the common bucket. If the command would then
@@ -67,7 +68,7 @@ pub async fn guard_write(
     )
 }
 
-/// Builds the error for a write that has failed, perhaps at its guard.
+/// Builds the error for a write that has failed, perhaps at the precondition from `guard_write`.
 pub fn write_error(
     api: &StateApi,
     store: &StateComponent,
@@ -92,7 +93,7 @@ pub async fn delete_mark(api: &StateApi, store: &StateComponent) -> Result<(), A
     let operation = StoreOperation::Delete(BY_KEY_MARK);
     // All other buckets of the store and prefix sort after the common one, and their ids begin
     // with its id.
-    let common = bucket_key_unchecked(&api.actors, store, "");
+    let common = common_bucket(api, store);
     let next = bucket_key_unchecked(&api.actors, store, "\0");
     let page = api
         .actors
@@ -117,7 +118,7 @@ pub async fn delete_mark(api: &StateApi, store: &StateComponent) -> Result<(), A
 }
 
 async fn unmark(api: &StateApi, store: &StateComponent) -> Result<(), Error> {
-    let bucket = bucket_key_unchecked(&api.actors, store, "");
+    let bucket = common_bucket(api, store);
     let key = BY_KEY_MARK.to_owned();
     api.actors
         .write(&bucket, vec![ActorOp::Delete { key }], clock::wall())
@@ -151,7 +152,7 @@ pub async fn mark_by_key(
             layout @ (StoredLayout::Matching | StoredLayout::Conflicting) => return Ok(layout),
         }
 
-        let bucket = bucket_key_unchecked(&api.actors, store, "");
+        let bucket = common_bucket(api, store);
         let key = BY_KEY_MARK.to_owned();
         let mark = ActorOp::Upsert {
             key,
@@ -216,7 +217,7 @@ async fn cached_layout(api: &StateApi, store: &StateComponent) -> Result<StoredL
     let stale = {
         let mut layouts = api.layouts.lock();
         match layouts
-            .get_mut(&bucket_key_unchecked(&api.actors, store, ""))
+            .get_mut(&common_bucket(api, store))
             .filter(|cached| cached.setting == store.partition_by)
         {
             Some(cached) if now.saturating_since(cached.read_at) < REFRESH_INTERVAL => {
@@ -233,31 +234,31 @@ async fn cached_layout(api: &StateApi, store: &StateComponent) -> Result<StoredL
     let Some(stale) = stale else {
         return read_layout(api, store).await;
     };
-    Ok(
-        tokio::time::timeout(REFRESH_TIMEOUT, read_layout(api, store))
-            .await
-            .ok()
-            .and_then(Result::ok)
-            .unwrap_or(stale),
-    )
+    match tokio::time::timeout(REFRESH_TIMEOUT, read_layout(api, store)).await {
+        Ok(Ok(layout)) => Ok(layout),
+        Ok(Err(_)) | Err(_) => Ok(stale),
+    }
 }
 
 /// Reads the layout from the common bucket, and caches it.
 async fn read_layout(api: &StateApi, store: &StateComponent) -> Result<StoredLayout, Error> {
-    let bucket = bucket_key_unchecked(&api.actors, store, "");
+    let bucket = common_bucket(api, store);
     let setting = store.partition_by;
     let layout = match setting {
         PartitionBy::Prefix => match api.actors.state(&bucket, BY_KEY_MARK).await? {
             Some(_) => StoredLayout::Conflicting,
             None => StoredLayout::Matching,
         },
-        PartitionBy::Key => match api.actors.state_page(&bucket, None).await? {
-            (rows, more) if more || rows.iter().any(|row| row.key != BY_KEY_MARK) => {
+        PartitionBy::Key => {
+            let (rows, has_more) = api.actors.state_page(&bucket, None).await?;
+            if has_more || rows.iter().any(|row| row.key != BY_KEY_MARK) {
                 StoredLayout::Conflicting
+            } else if rows.is_empty() {
+                StoredLayout::Unmarked
+            } else {
+                StoredLayout::Matching
             }
-            (rows, _) if rows.is_empty() => StoredLayout::Unmarked,
-            _ => StoredLayout::Matching,
-        },
+        }
     };
 
     api.layouts.lock().insert(
@@ -269,4 +270,9 @@ async fn read_layout(api: &StateApi, store: &StateComponent) -> Result<StoredLay
         },
     );
     Ok(layout)
+}
+
+/// Returns the store's bucket without a partition key.
+fn common_bucket(api: &StateApi, store: &StateComponent) -> ActorKey {
+    bucket_key_unchecked(&api.actors, store, "")
 }

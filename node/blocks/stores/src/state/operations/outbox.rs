@@ -1,7 +1,9 @@
-//! The outbox: each upsert of a transaction is also an event.
+//! Dapr's transactional outbox: each upsert of a state transaction is also published as a pub/sub
+//! event.
 //!
-//! The events are one more operation in the transaction's command, for a shard in the same
-//! partition. So state and events commit together or not at all, and no relay has to move them.
+//! The events are one more operation in the transaction's command, for a shard of the topic in the
+//! same partition. So state and events commit together or not at all, and no relay has to move
+//! them.
 //!
 //! Source: Dapr's page "How-To: Enable the transactional outbox pattern".
 
@@ -74,8 +76,10 @@ impl<'a> OutboxEvents<'a> {
     /// Returns the publish operation for the command of this bucket, or `None` if there is nothing
     /// to store.
     pub fn publish_op(&self, bucket: &ActorKey) -> Option<ActorOp> {
-        (!self.call.is_local() && !self.events.is_empty())
-            .then(|| self.call.colocated_publish_op(bucket, self.events.clone()))
+        if self.call.is_local() || self.events.is_empty() {
+            return None;
+        }
+        Some(self.call.colocated_publish_op(bucket, self.events.clone()))
     }
 
     /// Delivers the events if the component is `pubsub.in-memory`, which has no log and so cannot
@@ -129,7 +133,8 @@ fn event_contents(
         .filter_map(|operation| operation.request.as_ref())
         .partition(|item| is_projection(item));
 
-    // A projection is used once. Otherwise a small request could make many large events.
+    // A projection is used once, for the last upsert of its key, so the loop runs backwards.
+    // Otherwise a small request could make many large events.
     let mut projections: BTreeMap<&str, &StateItem> = projections
         .into_iter()
         .map(|item| (item.key.as_str(), item))
@@ -140,8 +145,8 @@ fn event_contents(
     for item in stored.into_iter().rev() {
         let source = match projections.remove(item.key.as_str()) {
             Some(projection) => projection,
-            // A later upsert has replaced this value, and the app does not want its values of this
-            // key published.
+            // A later upsert has taken the projection. This one gets no event, because the app does
+            // not want the stored values of this key published.
             None if projected_keys.binary_search(&item.key.as_str()).is_ok() => continue,
             None => item,
         };
@@ -153,11 +158,14 @@ fn event_contents(
         let is_json = metadata
             .get(CONTENT_TYPE)
             .is_some_and(|kind| ContentKind::from_content_type(kind) == ContentKind::Json);
-        let text = (form == StateValueForm::Json && !is_json)
-            .then(|| serde_json::from_slice::<String>(&source.value));
-        let data = text
-            .and_then(Result::ok)
-            .map_or_else(|| source.value.clone(), Bytes::from);
+        let data = if form == StateValueForm::Json
+            && !is_json
+            && let Ok(unquoted) = serde_json::from_slice::<String>(&source.value)
+        {
+            Bytes::from(unquoted)
+        } else {
+            source.value.clone()
+        };
         contents.push((item.key.as_str(), data, metadata));
     }
 

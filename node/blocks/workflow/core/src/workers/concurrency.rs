@@ -1,9 +1,9 @@
 //! The limits of an app for concurrent turns and activities, kept by Lamport's bakery algorithm.
 //!
-//! An item draws a ticket at the node of its worker. It may begin when fewer items than the limit
-//! run, or wait with an earlier ticket, at all nodes of the app together. A node that has counted
-//! for a ticket draws only later ones. So of all items that run, the one with the latest ticket has
-//! counted all others.
+//! An item (a turn or an activity) draws a ticket at the node of its worker. It may begin when
+//! fewer items than the limit run, or wait with an earlier ticket, at all nodes of the app
+//! together. A node that has counted for a ticket draws only later ones. So of all items that run,
+//! the one with the latest ticket has counted all others.
 //!
 //! The counts are where the work runs. No owner has any, so a move or a crash of an owner changes
 //! nothing.
@@ -72,6 +72,7 @@ impl LimitTicket {
 /// The items of one node that run or wait under a limit.
 #[derive(Debug, Default)]
 pub struct ConcurrencyLedger {
+    /// The highest ticket number that this node has drawn or seen.
     highest_number: u64,
     classes: BTreeMap<LimitClass, ClassTickets>,
 }
@@ -98,7 +99,8 @@ impl ConcurrencyLedger {
         ticket
     }
 
-    /// How many items of this node come before a ticket of any node.
+    /// Counts the items of this node that come before a ticket of any node. From now on, this node
+    /// draws only later tickets.
     pub fn count_ahead(&mut self, class: &LimitClass, ticket: LimitTicket) -> usize {
         // The cap keeps a number from another node from overflowing the next ones.
         self.highest_number = self.highest_number.max(ticket.number.min(u64::MAX / 2));
@@ -110,7 +112,10 @@ impl ConcurrencyLedger {
     /// Lets a waiting item run.
     pub fn begin(&mut self, class: &LimitClass, ticket: LimitTicket) {
         if let Some(tickets) = self.classes.get_mut(class) {
-            tickets.running += usize::from(tickets.waiting.remove(&ticket));
+            let was_waiting = tickets.waiting.remove(&ticket);
+            if was_waiting {
+                tickets.running += 1;
+            }
         }
     }
 
@@ -123,7 +128,11 @@ impl ConcurrencyLedger {
             tickets.running > 0 || tickets.waiting.contains(&ticket),
             "an item that leaves is running or waiting"
         );
-        tickets.running -= usize::from(!tickets.waiting.remove(&ticket));
+
+        let was_waiting = tickets.waiting.remove(&ticket);
+        if !was_waiting {
+            tickets.running -= 1;
+        }
         if tickets.running == 0 && tickets.waiting.is_empty() {
             self.classes.remove(class);
         }

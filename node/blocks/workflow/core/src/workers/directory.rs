@@ -1,5 +1,8 @@
-//! Tracks which nodes have workers of which app. It is a hint: a node refuses work that it cannot
-//! take.
+//! Tracks which nodes have workflow workers of which app, so that the owner of an instance knows
+//! where to send work.
+//!
+//! Each worker holds one gRPC *stream* to its node. The directory is only a hint: a node refuses
+//! work that it cannot take.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +15,7 @@ use super::concurrency::LimitClass;
 use super::identity::WorkKind;
 use crate::keys::WorkflowApp;
 
-/// With more apps, those without workers are forgotten.
+/// If the directory has more apps than this, it forgets those without workers.
 const MAX_APPS: usize = 4_096;
 
 /// A node's announcement of its workers to the owners of instances. The settings are those of its
@@ -53,8 +56,10 @@ pub struct WorkersVersion(u64);
 /// The workers of the cluster at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WorkerDirectory {
+    /// The offer of each node, with the number of that node's start.
     offers: BTreeMap<NodeId, (u64, WorkerOffer)>,
     apps: BTreeMap<WorkflowApp, AppWorkers>,
+    /// How often the offers have changed. It is the source of new versions.
     changes: u64,
 }
 
@@ -70,10 +75,12 @@ impl WorkerDirectory {
     /// start.
     #[must_use]
     pub fn next(&self, offers: BTreeMap<NodeId, (u64, WorkerOffer)>, now: Timestamp) -> Self {
-        let remembered = self.apps.keys().filter(|_| self.apps.len() <= MAX_APPS);
-        let mut apps: BTreeMap<_, _> = remembered
-            .map(|app| (app.clone(), AppWorkers::default()))
-            .collect();
+        let mut apps = BTreeMap::<WorkflowApp, AppWorkers>::new();
+        if self.apps.len() <= MAX_APPS {
+            for app in self.apps.keys() {
+                apps.insert(app.clone(), AppWorkers::default());
+            }
+        }
         for (&node, &(node_start, ref offer)) in &offers {
             let workers = apps
                 .entry(WorkflowApp::new(&*offer.namespace, &*offer.app))
@@ -98,7 +105,11 @@ impl WorkerDirectory {
                 .or(Some(now));
         }
 
-        let changes = self.changes + u64::from(offers != self.offers);
+        let changes = if offers == self.offers {
+            self.changes
+        } else {
+            self.changes + 1
+        };
         let has_same_offer =
             |worker: &WorkerAddress| offers.get(&worker.node) == self.offers.get(&worker.node);
         for (app, workers) in &mut apps {
@@ -156,9 +167,10 @@ impl WorkerDirectory {
         namespace: &str,
         app: &str,
     ) -> impl Iterator<Item = (WorkerAddress, &'a WorkerOffer)> + use<'a> {
-        self.streams(namespace, app)
-            .iter()
-            .filter_map(|worker| Some((*worker, &self.offers.get(&worker.node)?.1)))
+        self.streams(namespace, app).iter().filter_map(|worker| {
+            let (_, offer) = self.offers.get(&worker.node)?;
+            Some((*worker, offer))
+        })
     }
 
     /// Returns a value that changes when activities that ran at the node may have ended without a

@@ -1,5 +1,5 @@
-//! Which stream has how many past events of an instance. The owner leaves those out, so they cross
-//! no link either.
+//! Remembers how much of a workflow's history each worker has cached. The owner leaves those events
+//! out of the next turn, so they travel neither to the worker's node nor to the worker.
 //!
 //! A worker that has dropped a history requests it. But it cannot notice a history that was
 //! replaced by another one of the same length, so the owner compares the execution and the last
@@ -47,10 +47,9 @@ impl WarmHistories {
         if self.recent.len() >= GENERATION_SIZE {
             self.older = std::mem::take(&mut self.recent);
         }
-        self.recent.extend(
-            SentHistory::new(worker, request, request.past_events.len())
-                .map(|sent| (digest(request), sent)),
-        );
+        if let Some(sent) = SentHistory::new(worker, request, request.past_events.len()) {
+            self.recent.insert(digest(request), sent);
+        }
     }
 
     /// Returns the request without its first `cached` past events.

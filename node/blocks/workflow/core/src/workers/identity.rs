@@ -1,4 +1,7 @@
-//! The identifiers of work items, and the capabilities of a worker.
+//! The identifiers of work items (turns and activities), and the capabilities of a worker.
+//!
+//! The node needs them to match a response with its item. Each item carries a *completion token*
+//! for that, but some SDKs do not return it.
 
 use std::net::SocketAddr;
 
@@ -43,6 +46,7 @@ pub struct ResponseKey {
 impl ResponseKey {
     /// Reads the key from the first bytes of a response that is too large to be decoded.
     pub fn from_head(kind: WorkKind, mut head: &[u8]) -> Option<Self> {
+        // Field 1 of both responses is the instance id. Field 2 of an activity's is the task id.
         decode_key(&mut head)
             .ok()
             .filter(|field| *field == (1, WireType::LengthDelimited))?;

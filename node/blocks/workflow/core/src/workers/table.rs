@@ -1,4 +1,4 @@
-//! The items that are in flight at the workers of one node.
+//! The items (workflow turns and activities) that are in flight at the workers of one node.
 //!
 //! Some SDKs return no completion token. Their responses name only a [`ResponseKey`], so the
 //! connection of such a worker never has two different items with one key. An item that is given
@@ -47,7 +47,7 @@ struct DispatchedItem<T> {
     token: String,
     stream: u64,
     client: Option<SocketAddr>,
-    /// When it is abandoned, or after that, forgotten.
+    /// When an open item is abandoned, or an abandoned one is forgotten.
     deadline: Instant,
     /// The node's data for the item, or `None` once it is abandoned.
     open: Option<T>,
@@ -112,6 +112,7 @@ impl<T> WorkTable<T> {
     /// Chooses the least loaded of the `candidates` that can take the item now.
     pub fn choose(&self, id: &WorkId, candidates: impl Iterator<Item = u64>) -> Option<u64> {
         let kind = id.key.kind();
+        // Different items with the same key, whose responses only a token can tell apart.
         let rivals = || {
             self.items
                 .get(&id.key)
@@ -142,7 +143,9 @@ impl<T> WorkTable<T> {
             "a stream gets an item only if it has a free slot"
         );
         load.in_flight[kind as usize] += 1;
-        load.total_activities += u64::from(kind == WorkKind::Activity);
+        if kind == WorkKind::Activity {
+            load.total_activities += 1;
+        }
 
         let deadline = if kind == WorkKind::Turn {
             now.saturating_add(TURN_TIMEOUT)
@@ -221,10 +224,9 @@ impl<T> WorkTable<T> {
 
         let mut found =
             task_items.filter(|(_, items)| items.iter().any(|item| item.client == client));
-        found
-            .next()
-            .filter(|_| found.next().is_none())
-            .map(|(key, _)| key.instance.clone())
+        let (key, _) = found.next()?;
+        let is_unique = found.next().is_none();
+        is_unique.then(|| key.instance.clone())
     }
 
     /// The streams on the connection of `client`.
@@ -265,7 +267,9 @@ impl<T> WorkTable<T> {
                 let Some(wait) = wait(item) else { continue };
                 item.deadline = now.saturating_add(wait);
                 renewed_deadline = item.deadline;
-                abandoned.extend(item.open.take().map(|data| (item.stream, key.kind(), data)));
+                if let Some(data) = item.open.take() {
+                    abandoned.push((item.stream, key.kind(), data));
+                }
             }
             for item in items.iter_mut().filter(|item| item.open.is_none()) {
                 item.deadline = item.deadline.max(renewed_deadline);
@@ -276,15 +280,15 @@ impl<T> WorkTable<T> {
             !items.is_empty()
         });
 
-        abandoned
-            .iter()
-            .for_each(|(stream, kind, _)| self.release(*stream, *kind));
+        for (stream, kind, _) in &abandoned {
+            self.release(*stream, *kind);
+        }
         abandoned.into_iter().map(|(_, _, data)| data).collect()
     }
 }
 
 /// Finds the item for a response without a token: that of the response's connection, or the oldest
-/// one if the worker responds over another connection.
+/// one if the worker responds over a different connection.
 fn position_without_token<T>(
     items: &[DispatchedItem<T>],
     client: Option<SocketAddr>,

@@ -1,5 +1,7 @@
-//! Turns the state and the history of an instance into lines for operators. The texts come from
-//! apps, so each is truncated.
+//! Turns the state and the history of a workflow instance into lines for operators. The texts come
+//! from apps, so each is truncated.
+//!
+//! A *step* here is an activity, a timer or a child: one event begins it, and its result ends it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -124,8 +126,8 @@ pub const fn wire_status(phase: WorkflowPhase) -> OrchestrationStatus {
     }
 }
 
-/// Converts a status of the protocol to a phase. No instance has one of the protocol's two other
-/// statuses.
+/// Converts a status of the protocol to a phase. The fallback is never used: no instance has one of
+/// the protocol's two other statuses.
 pub fn phase(status: OrchestrationStatus) -> WorkflowPhase {
     WorkflowPhase::ALL
         .into_iter()
@@ -157,16 +159,15 @@ fn event_lines(
         .collect();
 
     let with_turns = history.iter().scan(0, |turn, event| {
-        *turn += u32::from(matches!(
-            event.event_type,
-            Some(EventType::WorkflowStarted(_))
-        ));
+        if matches!(event.event_type, Some(EventType::WorkflowStarted(_))) {
+            *turn += 1;
+        }
         Some((Some(*turn), event))
     });
 
     let line = |(turn, event): (Option<u32>, &HistoryEvent)| {
         let facts = EventFacts::from_event(event);
-        // A result has only the number of its step.
+        // A result has only the number of its step, so take the names from the event that began it.
         let origin = facts
             .ends
             .and_then(|step| steps.get(&step).copied())
@@ -217,7 +218,9 @@ fn event_lines(
 struct EventFacts<'a> {
     kind: &'static str,
     title: &'static str,
+    /// The step that this event begins.
     step: Option<i32>,
+    /// The step whose result this event is.
     ends: Option<i32>,
     /// Whether the step is a timeout. If the awaited event comes first, no event ends the step.
     is_timeout: bool,

@@ -25,6 +25,7 @@ fn parse_time(
     from_now: impl FnOnce(i64) -> i64,
 ) -> Result<Timestamp, ApiError> {
     let parse_with_suffix = |suffix| DateTime::parse_from_rfc3339(&format!("{text}{suffix}")).ok();
+    // The suffixes complete a time without a zone, or a bare date, to RFC 3339.
     let instant = ["", "Z", "T00:00:00Z"]
         .into_iter()
         .find_map(parse_with_suffix)

@@ -39,7 +39,7 @@ pub fn sentence(
     );
     let is_stopped = is_blocked || matches!(first.reason, WaitReason::Suspended);
 
-    if let Some((wait, app, since)) = without_worker.filter(|_| !is_stopped) {
+    if !is_stopped && let Some((wait, app, since)) = without_worker {
         let subject = describe_reason(&wait.reason, now);
         let text = format!(
             "It waits for {subject}: there is no worker of {} since {}.",
@@ -117,10 +117,10 @@ fn describe_reason(reason: &WaitReason, now: Timestamp) -> String {
             let event = name.as_ref().map_or("an event".to_owned(), |name| {
                 format!("the event {}", quoted(name))
             });
-            event
-                + &until
-                    .map(|until| format!(", at most until {}", format_time(until, now)))
-                    .unwrap_or_default()
+            match until {
+                Some(until) => format!("{event}, at most until {}", format_time(*until, now)),
+                None => event,
+            }
         }
         WaitReason::Timer { at } => format!("a timer that fires at {}", format_time(*at, now)),
     }

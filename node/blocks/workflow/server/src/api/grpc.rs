@@ -1,4 +1,4 @@
-//! Workflows over gRPC.
+//! Dispatches the gRPC methods for workflows to their handlers.
 
 use callboard_handler::{HandlerFuture, UnaryCall, unary};
 

@@ -1,8 +1,8 @@
-//! Workflows over HTTP.
+//! Adapts Dapr's HTTP routes for workflows to the operations that gRPC uses too.
 
 use callboard_handler::query::QueryParameters;
 use callboard_http::body::Body;
-use callboard_http::error::{ApiError, json as json_answer};
+use callboard_http::error::{ApiError, json as json_response};
 use callboard_proto::dapr::runtime::{
     GetWorkflowRequest, RaiseEventWorkflowRequest, StartWorkflowRequest,
 };
@@ -96,11 +96,11 @@ async fn get(api: &WorkflowApi, request: GetWorkflowRequest) -> Result<Response<
     if !found.properties.is_empty() {
         body["properties"] = Value::from_iter(found.properties);
     }
-    Ok(json_answer(body.to_string()))
+    Ok(json_response(body.to_string()))
 }
 
 fn accepted(body: &Value) -> Response<Body> {
-    let mut response = json_answer(body.to_string());
+    let mut response = json_response(body.to_string());
     *response.status_mut() = StatusCode::ACCEPTED;
     response
 }

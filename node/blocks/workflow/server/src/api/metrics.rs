@@ -39,7 +39,7 @@ impl WorkflowOperationCounts {
         );
     }
 
-    /// Runs an operation and counts it.
+    /// Runs an operation, and records its latency and whether it has succeeded.
     pub async fn measure<T, E>(
         &self,
         operation: &str,

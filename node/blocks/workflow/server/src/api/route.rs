@@ -1,4 +1,7 @@
 //! The HTTP routes and the gRPC methods of workflows, with their admission rules.
+//!
+//! Control requests, long waits and workers are admitted from separate pools, so that clients that
+//! wait for an instance cannot lock out the workers that would finish it.
 
 use callboard_handler::large_requests::ParsedPart;
 use callboard_handler::path::{ApiVersion, RouteError, unescape};
@@ -57,10 +60,10 @@ pub enum WorkflowControl {
 
 impl DaprRoute for WorkflowRoute {
     fn find(method: &Method, version: ApiVersion, path: &str) -> Result<Option<Self>, RouteError> {
-        let Some(rest) = path
-            .strip_prefix("workflows/")
-            .filter(|_| version != ApiVersion::Alpha2)
-        else {
+        if version == ApiVersion::Alpha2 {
+            return Ok(None);
+        }
+        let Some(rest) = path.strip_prefix("workflows/") else {
             return Ok(None);
         };
         let segments: Vec<_> = rest.splitn(5, '/').collect();
@@ -152,7 +155,8 @@ impl DaprMethod for WorkflowRpc {
     fn class(&self) -> &'static RequestClass {
         match self {
             Self::TaskHub(TaskHubMethod::WaitForStart | TaskHubMethod::WaitForCompletion) => &WAIT,
-            // A worker reads a history that it has dropped from its cache.
+            // `GetHistory` is here because a worker needs it for a history that it has dropped from
+            // its cache.
             Self::TaskHub(
                 TaskHubMethod::Hello
                 | TaskHubMethod::GetWorkItems

@@ -85,7 +85,7 @@ pub fn handle<'a>(
 }
 
 /// Ends the work item whose response is too large. Most workers only log the error, and the item
-/// would stay open.
+/// would otherwise stay open.
 pub async fn refuse_response(
     api: &WorkflowApi,
     method: TaskHubMethod,
@@ -144,15 +144,15 @@ impl Drop for ResultUpload {
     }
 }
 
-/// Lets the streams outlive the [`ResultUpload`] of this call, if it has one.
+/// Disarms the [`ResultUpload`] of this call, if it has one, so that dropping it closes no streams.
 pub fn settle_upload(extensions: &Extensions) {
     if let Some(upload) = extensions.get::<Arc<ResultUpload>>() {
         upload.is_settled.store(true, Ordering::Relaxed);
     }
 }
 
-/// Handles a unary call. The limits of an instance bound its response, so a history that has
-/// outgrown `--max-body-size` can be read.
+/// Handles a unary call without a limit on the response, so that a history that has outgrown
+/// `--max-body-size` can be read. The limits of an instance bound its size.
 fn handle_unary<'a, Q, A, F>(
     body: Bytes,
     run: impl FnOnce(Q) -> F + Send + 'a,

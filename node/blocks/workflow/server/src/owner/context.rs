@@ -1,4 +1,5 @@
-//! The state that all instances of a node share.
+//! The state that all workflow instances of a node share, including the *lanes*: queues that limit
+//! how many messages between instances each app has in flight.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -20,8 +21,8 @@ use crate::workers::Workers;
 /// would wait behind them.
 const MAX_MESSAGES_PER_APP: usize = 64;
 
-/// The lane in which a message queues. The starts of children wait for terminations. Results and
-/// events must not wait with them.
+/// The lane in which a message queues. The starts of children wait for terminations, so results and
+/// events have a lane of their own, where they are not held up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum MessageLane {
     Termination,

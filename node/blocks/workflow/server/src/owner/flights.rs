@@ -1,8 +1,8 @@
-//! The turn, the activities and the messages that one instance has sent, until their outcomes are
-//! known.
+//! The work that one workflow instance has *in flight*: the turn and the activities that it has
+//! sent to workers, and its messages to other instances, until their outcomes are known.
 //!
-//! All of this may be dropped at any time: the rows say what is open, and their wake-ups send it
-//! again.
+//! All of this may be dropped at any time: the stored rows say what is open, and the instance's
+//! wake-ups (reminders that stay due while it has work) send it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,8 +41,8 @@ const ACTIVITY_BYTES: usize = 4 << 10;
 /// copy of the history.
 const MAX_ACTIVITY_BYTES: usize = 32 << 20;
 
-/// The outcome of work in flight. An activity's result is not among these: it arrives as a request,
-/// maybe at a later owner.
+/// The outcome of work in flight, with the workers that were known when it was sent. An activity's
+/// result is not among these: it arrives as a request, maybe at a later owner.
 pub(super) enum FlightEnd {
     Turn(
         Result<Box<WorkflowResponse>, DispatchError>,
@@ -51,6 +51,7 @@ pub(super) enum FlightEnd {
     Activity {
         id: i32,
         app: String,
+        /// `Ok` is the failure of an activity that an access policy has denied.
         denial: Result<Box<TaskFailureDetails>, DispatchError>,
         workers: Arc<WorkerDirectory>,
     },
@@ -77,11 +78,12 @@ struct ExecutionFlights {
     execution_id: String,
     turn: Option<BoxFuture<'static, FlightEnd>>,
     activities: FuturesUnordered<Abortable<BoxFuture<'static, FlightEnd>>>,
-    /// Each of the `activities` with its memory.
+    /// The abort handle of each of the `activities`, and its memory in bytes.
     running: BTreeMap<i32, (AbortHandle, usize)>,
     /// Activities that a worker may have from an earlier attempt.
     maybe_running: BTreeSet<i32>,
-    /// Work that these workers cannot do. It is tried again when those of its app have changed.
+    /// Work that was refused, with the workers of that time. It is tried again when those of its
+    /// app have changed.
     refused: BTreeMap<WorkerJob, Arc<WorkerDirectory>>,
 }
 
@@ -140,7 +142,9 @@ impl InstanceFlights {
         }
 
         let Some(execution) = execution else { return };
-        self.work.turn.take_if(|_| !execution.awaits_response());
+        if !execution.awaits_response() {
+            self.work.turn = None;
+        }
         for (id, (activity, _)) in self
             .work
             .running
@@ -192,7 +196,8 @@ impl InstanceFlights {
             };
 
             let bytes = ACTIVITY_BYTES + request.encoded_len();
-            let start = if self.work.maybe_running.insert(id) {
+            let is_first_attempt = self.work.maybe_running.insert(id);
+            let start = if is_first_attempt {
                 ActivityStart::Fresh
             } else {
                 ActivityStart::MaybeRunning
@@ -245,6 +250,7 @@ impl InstanceFlights {
                 let sent = context.message_lanes.run(lane, MAX_LANE_HOLD, send).await;
                 let outcome = sent.unwrap_or_else(outcome_for_error);
 
+                // It is normal for the termination of a child to find that it is gone.
                 if let MessageOutcome::Refused(refusal) = &outcome
                     && (message.change.parent_execution.is_none()
                         || refusal.kind() != InstanceRefusalKind::NotFound)
@@ -330,7 +336,8 @@ impl InstanceFlights {
         {
             self.work.refused.insert(WorkerJob::Turn, workers);
         } else {
-            // The turn has ended a stall, so an activity that is too large must show it again.
+            // The turn has ended any stall. Retry refused activities, so that one that is too large
+            // stalls the instance again.
             self.work.refused.clear();
         }
     }
@@ -388,7 +395,9 @@ async fn deliver(
             .await;
     }
 
-    if let Some(operation) = required_permission(&change).filter(|_| target.app != source.app) {
+    if target.app != source.app
+        && let Some(operation) = required_permission(&change)
+    {
         let name = if let Some(InstanceOperation::Start(start)) = &change.operation {
             start.event.name.clone()
         } else {
@@ -400,6 +409,7 @@ async fn deliver(
                 .name
         };
 
+        // A termination that travels with a start needs its own permission.
         if let Some(operation) = change.termination.as_deref().and_then(required_permission)
             && context
                 .access

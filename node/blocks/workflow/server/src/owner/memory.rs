@@ -1,8 +1,8 @@
-//! The memory budget of all instances of a node. An app may use a multiple of what is free, so it
-//! always leaves memory for others.
+//! The memory budget of all workflow instances of a node. An app may use at most a multiple of what
+//! is still free, so it always leaves memory for others.
 //!
-//! An app is throttled in stages. First its instances begin no work, and wait as rows. Then those
-//! that grow leave memory. Only a flood of requests is refused.
+//! An app is throttled in stages. First its instances begin no work, and wait on disk. Then those
+//! that grow are dropped from memory. Only a flood of requests is refused.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,8 +43,9 @@ pub(super) struct InstanceCharge {
 impl InstanceMemory {
     pub(super) fn allows(&self, app: &WorkflowApp, purpose: MemoryPurpose) -> bool {
         let used = self.0.lock();
-        used.by_app.get(app).copied().unwrap_or(0)
-            < purpose as usize * BUDGET_BYTES.saturating_sub(used.total)
+        let app_bytes = used.by_app.get(app).copied().unwrap_or(0);
+        let free_bytes = BUDGET_BYTES.saturating_sub(used.total);
+        app_bytes < purpose as usize * free_bytes
     }
 
     /// The apps that can begin no work, or hardly any: an app with a backlog is often just below
@@ -61,15 +62,17 @@ impl InstanceMemory {
 
     /// Charges the base size of one more instance, unless its app is over its limit.
     pub(super) fn try_admit(self: &Arc<Self>, app: WorkflowApp) -> Option<InstanceCharge> {
-        self.allows(&app, MemoryPurpose::TakeRequest).then(|| {
-            let mut charge = InstanceCharge {
-                memory: self.clone(),
-                app,
-                bytes: 0,
-            };
-            charge.set(INSTANCE_BYTES);
-            charge
-        })
+        if !self.allows(&app, MemoryPurpose::TakeRequest) {
+            return None;
+        }
+
+        let mut charge = InstanceCharge {
+            memory: self.clone(),
+            app,
+            bytes: 0,
+        };
+        charge.set(INSTANCE_BYTES);
+        Some(charge)
     }
 }
 

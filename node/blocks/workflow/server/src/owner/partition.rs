@@ -1,10 +1,14 @@
-//! The instances of one partition in one epoch.
+//! Serves the workflow instances of one partition in one epoch: it passes requests and reminders to
+//! the task of their instance, and starts that task if needed.
 //!
-//! A wake-up stays due for as long as its work is open. While the instance is in memory, the
-//! wake-up is held. An instance leaves memory with open work for two reasons, and each fires the
-//! wake-ups again when it ends: the workers cannot do the work, or the work is postponed for lack
-//! of memory or after an error. The wake-ups and the alarm of a corrupt instance are held until an
-//! import writes it.
+//! An instance has two kinds of reminders: the *alarm* for its next timer, retry or purge, and a
+//! *wake-up* for each app that it has work for. A wake-up stays due for as long as its work is
+//! open. While the instance is in memory, the wake-up is *held*: it does not fire until this
+//! service asks.
+//!
+//! An instance leaves memory with open work for two reasons, and the wake-ups fire again when the
+//! reason is gone: the workers cannot do the work, or the work is postponed for lack of memory or
+//! after an error. The reminders of a corrupt instance are held until an import writes it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -139,8 +143,8 @@ impl EpochService for PartitionWorkflows {
             resident.evicted.cancel();
         }
 
-        // The import leaves a wake-up as it is if that has not changed. It may be held for the
-        // former rows.
+        // An import does not touch an unchanged wake-up, which may still be held because of the
+        // former rows. Postponing makes it fire again.
         self.shared.postpone(key.workflow_app());
     }
 }
@@ -155,6 +159,7 @@ impl PartitionWorkflows {
         } = call;
         let key = InstanceKey::new(namespace, app, id);
 
+        // A request for a key outside this partition is refused like one of an unknown kind.
         let outcome =
             match request.filter(|_| self.shared.store.epoch.range().contains(&key.actor())) {
                 Some(WorkflowOwnerRequest::Change(change)) => {
@@ -203,7 +208,8 @@ impl PartitionWorkflows {
         reply.await.map_err(|_| unknown_outcome())?
     }
 
-    /// Deletes rows that no task can load. Searches and firings then delete their other companions.
+    /// Deletes an instance that cannot be loaded, and returns whether it did. Its index entry and
+    /// wake-ups are deleted later, by the searches and firings that find them.
     async fn delete_if_corrupt(&self, key: &InstanceKey) -> Result<bool, Error> {
         let InstanceLoad {
             instance, revision, ..
@@ -254,23 +260,26 @@ impl PartitionWorkflows {
                 }
                 read.has_existed = true;
                 // The caller needs only the status of a state that does not end its wait.
-                state.as_deref_mut().into_iter().for_each(drop_payloads);
+                if let Some(state) = state.as_deref_mut() {
+                    drop_payloads(state);
+                }
                 let Some(waiter) = &mut waiter else {
                     return Ok(busy());
                 };
 
                 tokio::select! {
                     biased;
-                    () = self.ended.cancelled() => return Err(self.shared.store.retry_error().into()),
+                    () = self.ended.cancelled() => {
+                        return Err(self.shared.store.retry_error().into());
+                    }
                     next = waiter.next() => state = next,
                     () = tokio::time::sleep_until(deadline) => break,
                 }
             }
         }
 
-        if let Some(state) = state
-            .as_mut()
-            .filter(|_| read.payloads() == Payloads::Without)
+        if read.payloads() == Payloads::Without
+            && let Some(state) = &mut state
         {
             drop_payloads(state);
         }
@@ -330,7 +339,8 @@ impl PartitionWorkflows {
             );
         }
 
-        // An app without memory must not park the wake-ups of another one.
+        // `NoHost` parks all wake-ups for the workers' app. An app without memory must not do that
+        // to a different app.
         let should_park = !has_memory && app == worker_app;
         let (sender, outcome) = oneshot::channel();
         if has_memory
@@ -359,11 +369,11 @@ impl PartitionWorkflows {
         let mut postponed = self.shared.postponed.subscribe();
         while postponed.wait_for(|apps| !apps.is_empty()).await.is_ok() {
             tokio::time::sleep(POSTPONE_DELAY).await;
-            if self
+            let has_resumed_app = self
                 .shared
                 .postponed
-                .send_if_modified(|apps| apps.extract_if(.., has_memory).count() > 0)
-            {
+                .send_if_modified(|apps| apps.extract_if(.., has_memory).count() > 0);
+            if has_resumed_app {
                 return;
             }
         }
@@ -412,6 +422,7 @@ impl PartitionWorkflows {
         {
             Some(Ok(())) => return,
             None | Some(Err(InstanceFailure::Owner(Error::Unknown(_)))) => {
+                // A commit may still be on its way. The next task must not load the rows before it.
                 self.ended
                     .run_until_cancelled(Box::pin(store.settle(&key.actor())))
                     .await;
@@ -467,7 +478,7 @@ impl PartitionWorkflows {
                 let is_current = residents
                     .remove(key)
                     .is_some_and(|resident| !resident.evicted.is_cancelled());
-                if let Some(tried) = runner.stalled_with().filter(|_| is_current) {
+                if is_current && let Some(tried) = runner.stalled_with() {
                     self.stalls.lock().remember(key, tried);
                 }
                 return Ok(());

@@ -1,8 +1,9 @@
-//! The task of one instance, for as long as it has work in flight.
+//! The task of one workflow instance, for as long as it has work in flight.
 //!
-//! A start, a result or an event is not stored first. A worker replays with it at once, and one
-//! commit has the event and all that follows from it. If the replay is slow, the event is stored
-//! alone: a worker that waits for the response to its result may have no slot for the replay.
+//! To save a commit, a start, a result or an event is not stored first. A worker replays the
+//! history with it at once (a *turn*), and one commit has the event and all that follows from it.
+//! If the replay is slow, the event is stored alone: a worker that waits for the response to its
+//! result may have no slot for the replay.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -78,6 +79,7 @@ pub(super) struct InstanceRunner<'a> {
     committed_status: Option<OrchestrationStatus>,
     /// The responses that wait for the next commit.
     replies: Vec<(ReplySender, InstanceReply)>,
+    /// The latest time for the next commit, while changes linger.
     commit_by: Option<Instant>,
 }
 
@@ -116,10 +118,11 @@ impl<'a> InstanceRunner<'a> {
     /// dropped.
     pub async fn work(&mut self, mailbox: &mut mpsc::Receiver<InstanceMail>) -> Result<(), Error> {
         loop {
-            let waiting = mailbox.len();
-            std::iter::from_fn(|| mailbox.try_recv().ok())
-                .take(waiting)
-                .for_each(|mail| self.on_mail(mail));
+            // Take only the mail that is already there, so that a flood cannot delay the commit.
+            for _ in 0..mailbox.len() {
+                let Ok(mail) = mailbox.try_recv() else { break };
+                self.on_mail(mail);
+            }
 
             self.end_stall();
             self.act()?;
@@ -172,7 +175,8 @@ impl<'a> InstanceRunner<'a> {
                 self.replies.push((sender, InstanceReply::default()));
             }
             InstanceMail::WakeUp(app, sender) => {
-                let _ = sender.send(if self.instance.on_wake_up(&app) {
+                let has_work = self.instance.on_wake_up(&app);
+                let _ = sender.send(if has_work {
                     FiringOutcome::Held
                 } else {
                     FiringOutcome::Done
@@ -237,7 +241,9 @@ impl<'a> InstanceRunner<'a> {
             return Ok(());
         }
 
-        if let Some(execution) = self.instance.execution().filter(|_| self.is_admitted) {
+        if self.is_admitted
+            && let Some(execution) = self.instance.execution()
+        {
             self.flights.send_activities(execution, &workers);
             self.update_admission();
         }
@@ -257,7 +263,8 @@ impl<'a> InstanceRunner<'a> {
                 .memory
                 .allows(&self.key.workflow_app(), MemoryPurpose::BeginWork);
         let bytes = self.instance.memory_bytes() + self.flights.memory_bytes();
-        self.is_admitted = self.charge.resize(bytes) && may_begin;
+        let may_continue = self.charge.resize(bytes);
+        self.is_admitted = may_continue && may_begin;
 
         if !self.is_admitted {
             self.flights.drop_work();
@@ -265,14 +272,20 @@ impl<'a> InstanceRunner<'a> {
         }
     }
 
+    /// Whether to commit now. Changes that may wait get a deadline at the first call.
     fn is_commit_due(&mut self) -> bool {
         let may_wait = match self.instance.uncommitted() {
             Uncommitted::Nothing => return false,
             Uncommitted::Deliveries => true,
             Uncommitted::Step => self.flights.has_turn(),
         };
+        if !may_wait {
+            return true;
+        }
+
         let now = clock::runtime();
-        !may_wait || *self.commit_by.get_or_insert(now + COMMIT_LINGER) <= now
+        let deadline = *self.commit_by.get_or_insert(now + COMMIT_LINGER);
+        deadline <= now
     }
 
     async fn commit(&mut self) -> Result<(), Error> {
@@ -297,7 +310,8 @@ impl<'a> InstanceRunner<'a> {
         self.context.notes.report(self.key.workflow_app(), notes);
         let execution = self.instance.execution();
         let status = execution.map(Execution::status);
-        if std::mem::replace(&mut self.committed_status, status) != status {
+        if self.committed_status != status {
+            self.committed_status = status;
             waiters.announce(&self.key, || execution.map(Execution::state));
         }
 

@@ -1,5 +1,8 @@
-//! Stalled instances that have left memory, each with the workers that it has tried. Only different
-//! workers are worth a replay.
+//! Remembers the stalled workflow instances that have left memory, so that they are not loaded and
+//! replayed in vain.
+//!
+//! An instance is *stalled* if the code or the size limit of its workers does not fit its history.
+//! Only different workers are worth another replay.
 
 use std::collections::BTreeMap;
 

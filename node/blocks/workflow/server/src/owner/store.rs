@@ -1,5 +1,5 @@
-//! Reads and commits the rows of instances, under the lease of one epoch. What the store has in
-//! memory is read at once.
+//! Reads and commits the rows of workflow instances, under the lease of one epoch. Rows that the
+//! store has cached are read inline, all others on a blocking thread.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -135,7 +135,8 @@ impl InstanceStore {
         companions: Vec<(ActorKey, ActorOp)>,
     ) -> Result<(), Error> {
         if self.epoch.check_disk_space().is_err() {
-            // A purge then leaves no receipts. It only deletes, so a full disk takes it.
+            // The only expiring row is that of the receipts (recent request ids) that a purge
+            // leaves. Delete it instead, so that the purge only deletes, which a full disk allows.
             for op in &mut ops {
                 if let ActorOp::Upsert {
                     key,
@@ -163,8 +164,8 @@ impl InstanceStore {
         }
     }
 
-    /// Waits until a commit with an unknown outcome cannot be applied any more. Rows that are read
-    /// earlier may lack it.
+    /// Waits until a commit with an unknown outcome cannot be applied any more, by committing an
+    /// empty command behind it. Rows that are read earlier may lack that commit.
     pub async fn settle(&self, actor: &ActorKey) {
         while let Err(Error::Unknown(_) | Error::NotServing(_)) =
             self.epoch.commit(actor.clone(), Vec::new()).await

@@ -1,4 +1,5 @@
-//! Clients that wait for a status of an instance. A waiter keeps no history in memory.
+//! Notifies the clients that wait for a status of a workflow instance. They are kept apart from the
+//! instance's task, so that a long wait keeps no history in memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,6 +73,7 @@ impl StatusWaiter<'_> {
 impl Drop for StatusWaiter<'_> {
     fn drop(&mut self) {
         let mut by_instance = self.all.by_instance.lock();
+        // Drop the receiver under the lock, so that the last waiter removes the entry.
         self.states = None;
         if by_instance
             .get(self.key)

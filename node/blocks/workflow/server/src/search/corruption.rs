@@ -1,4 +1,5 @@
-//! Checks instances for corruption, and makes their [marks](CorruptionMark) agree with the result.
+//! Checks workflow instances for corruption, and makes their [marks](CorruptionMark) agree with the
+//! result. A mark is a stored row from which the problem for operators is derived.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -29,8 +30,8 @@ pub(super) struct CheckedRange {
 
 /// Returns the first instances of the partition that have a mark.
 ///
-/// It loads those that are not `known` to be corrupt. A mark may come from a backup, or from
-/// another replica's rows.
+/// It verifies those that are not `known` to be corrupt by loading them, because a mark may come
+/// from a backup, or from another replica's rows.
 pub(super) fn find_marked(
     scan: &mut InstanceScan<'_>,
     known: &MarkedInstances,
@@ -45,7 +46,10 @@ pub(super) fn find_marked(
         };
         let mark = match known.get(&key) {
             Some(Some(mark)) => Some(*mark),
-            Some(None) | None => check_instance(scan, &key)?.0,
+            Some(None) | None => {
+                let (mark, _read_bytes) = check_instance(scan, &key)?;
+                mark
+            }
         };
         marked.insert(key, mark);
     }
@@ -102,12 +106,16 @@ fn check_instance(
     let stored = row.map(|row| CorruptionMark::decode(row.value).unwrap_or_default());
     let load = InstanceLoad::read(scan.reader, key)?;
 
-    let expected = load
-        .instance
-        .is_err()
-        .then(|| stored.unwrap_or_else(|| CorruptionMark::new(clock::wall())));
+    let expected = if load.instance.is_err() {
+        Some(stored.unwrap_or_else(|| CorruptionMark::new(clock::wall())))
+    } else {
+        None
+    };
     if expected != stored {
-        let change = expected.map_or_else(|| CorruptionMark::delete(key), |mark| mark.put(key));
+        let change = match expected {
+            Some(mark) => mark.put(key),
+            None => CorruptionMark::delete(key),
+        };
         scan.queue_repair(key, load.revision, change);
     }
     Ok((expected, load.bytes))

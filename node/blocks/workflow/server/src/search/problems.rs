@@ -47,11 +47,14 @@ pub struct WorkflowProblems {
 }
 
 /// Removes the problems of an epoch when it ends.
-struct WatchedEpoch<'a>(&'a WorkflowProblems, &'a OwnedEpoch);
+struct WatchedEpoch<'a> {
+    problems: &'a WorkflowProblems,
+    epoch: &'a OwnedEpoch,
+}
 
 impl Drop for WatchedEpoch<'_> {
     fn drop(&mut self) {
-        self.0.report(self.1, Vec::new());
+        self.problems.report(self.epoch, Vec::new());
     }
 }
 
@@ -73,7 +76,10 @@ impl WorkflowProblems {
     /// Keeps the problems of a partition up to date until the future is dropped.
     pub(super) async fn watch(&self, scanner: &PartitionScanner, new_work: &Notify) {
         let epoch = &scanner.epoch;
-        let _watched = WatchedEpoch(self, epoch);
+        let _watched = WatchedEpoch {
+            problems: self,
+            epoch,
+        };
         let mut marked = MarkedInstances::new();
 
         loop {

@@ -1,4 +1,10 @@
-//! Scans the index and the wake-ups of one partition. Scans block on disk I/O.
+//! Scans the workflow instances of one partition, for searches and for problems. Scans block on
+//! disk I/O.
+//!
+//! They read *companions*: rows about an instance under keys with an order of their own. These are
+//! its index entry, grouped by status, app and name, and its *wake-ups*, the reminders that say
+//! which apps it has work for. The instance's `meta` row is the truth, so outdated companions are
+//! repaired. A *position* is the sort key of a result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -87,7 +93,7 @@ impl PartitionScanner {
         &self,
         read: impl FnOnce(&mut InstanceScan<'_>) -> Result<R, Error> + Send + 'static,
     ) -> Result<(R, Vec<CompanionRepair>), OwnerError> {
-        // Only a restore of all data holds this key.
+        // Fail while a restore of all data runs: only that puts a hold on the first companion key.
         self.epoch.check_not_restoring(&group_range("").start)?;
 
         let suspects = self.suspects.clone();
@@ -174,8 +180,8 @@ impl InstanceScan<'_> {
         Ok(stalled)
     }
 
-    /// Returns the apps that have work pending for their workers, and since when. Terminated and
-    /// purged instances do not count.
+    /// Returns the apps that have work pending for their workers, and since when. The time is
+    /// `Timestamp::MAX` if only terminated and purged instances have work.
     pub fn apps_with_work(&mut self) -> Result<Vec<(WorkflowApp, Timestamp)>, Error> {
         let mut awaited = Vec::new();
         let mut remaining = group_range(WAKE_TYPE_PREFIX);
@@ -242,6 +248,7 @@ impl InstanceScan<'_> {
                     continue;
                 };
 
+                // Skip the app's other groups with this status.
                 remaining.start = remaining
                     .start
                     .max(group_range(&app_prefix(status, &app, None)).end);
@@ -277,7 +284,7 @@ impl InstanceScan<'_> {
             && actor.actor_id.starts_with(prefix)
         {
             remaining.start = actor.successor();
-            // A purged instance may keep a row for a while.
+            // A purged instance may keep other rows for a while, so require the `meta` row.
             if self
                 .reader
                 .state(&actor, META_KEY, Timestamp::default())?
@@ -330,14 +337,13 @@ impl InstanceScan<'_> {
         loop {
             let entries = self.reader.state_row_actors(&remaining, SCAN_BATCH_SIZE)?;
             for entry in &entries {
-                let page_end = best
-                    .keys()
-                    .next_back()
-                    .filter(|_| best.len() >= page_limit(search));
-                if page_end
-                    .or(search.until.as_ref())
-                    .is_some_and(|end| *entry.actor_id >= **end)
-                {
+                let is_page_full = best.len() >= page_limit(search);
+                let end = if is_page_full {
+                    best.keys().next_back()
+                } else {
+                    search.until.as_ref()
+                };
+                if end.is_some_and(|end| *entry.actor_id >= **end) {
                     return Ok(());
                 }
 
@@ -349,10 +355,11 @@ impl InstanceScan<'_> {
                 }
             }
 
-            let Some(page_end) = entries.get(SCAN_BATCH_SIZE - 1) else {
+            // A short batch is the last one.
+            let Some(last) = entries.get(SCAN_BATCH_SIZE - 1) else {
                 return Ok(());
             };
-            remaining.start = page_end.successor();
+            remaining.start = last.successor();
         }
     }
 
@@ -382,7 +389,7 @@ impl InstanceScan<'_> {
             self.queue_repair(key, revision, (entry.clone(), delete));
         }
 
-        let Some((meta, current_entry)) = meta.zip(current_entry) else {
+        let (Some(meta), Some(current_entry)) = (meta, current_entry) else {
             return Ok(());
         };
         let InstanceMeta {
@@ -414,8 +421,8 @@ impl InstanceScan<'_> {
 
     /// Reads an instance's `meta` row and its revision.
     ///
-    /// A row that cannot be decoded marks the instance as a suspect. It does not fail the scan,
-    /// which would hide the other instances.
+    /// A row that cannot be decoded marks the instance as a suspect, to be checked for corruption.
+    /// It does not fail the scan, which would hide the other instances.
     fn read_meta(&self, key: &InstanceKey) -> Result<(Option<InstanceMeta>, Option<u64>), Error> {
         let Some(row) = self
             .reader
@@ -424,7 +431,7 @@ impl InstanceScan<'_> {
             return Ok((None, None));
         };
 
-        // An empty row decodes, too.
+        // An empty row decodes without an error, so also require an execution id.
         let meta = InstanceMeta::decode(row.value)
             .ok()
             .filter(|meta| !meta.execution_id.is_empty());

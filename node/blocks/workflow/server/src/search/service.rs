@@ -1,5 +1,6 @@
 //! Serves workflow searches at the owner of a partition, and keeps that partition's problems up to
-//! date.
+//! date. It also checks *suspects* for corruption: instances that have failed to load, or that an
+//! import has written.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -105,7 +106,7 @@ impl PartitionSearch {
                 .await;
             let CheckedRange {
                 unchecked,
-                has_corruption: has_damage,
+                has_corruption,
             } = result.map_err(|error| {
                 tracing::debug!(
                     %error,
@@ -114,7 +115,7 @@ impl PartitionSearch {
                 range
             })?;
 
-            if has_damage {
+            if has_corruption {
                 self.new_work.notify_one();
             }
             range = unchecked;

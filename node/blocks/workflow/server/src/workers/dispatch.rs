@@ -1,4 +1,8 @@
-//! The owner's side: finds a worker for an item, and another one if the item is lost.
+//! The owner's side of workflow work: finds a worker for an item (a turn or an activity), and
+//! another one if the item is lost.
+//!
+//! Items first queue in a *lane*, which bounds the calls in flight for one app and kind of work, so
+//! that a backlog of one app does not delay the others.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,8 +33,9 @@ use super::claims::{ActivityPresence, FindActivity};
 use super::intake::{WorkIntake, outcome};
 use crate::lanes::KeyedLanes;
 
-/// The maximum bytes in flight per lane. Each call counts as at least 1/128 of this.
+/// The maximum bytes in flight per lane.
 const LANE_BYTES: usize = 8 << 20;
+/// The maximum calls in flight per lane: each counts as at least this fraction of its bytes.
 const LANE_CALLS: usize = 128;
 /// The number of workers probed for capacity before the item waits at the first of them.
 const MAX_PROBES: usize = 3;
@@ -134,7 +139,7 @@ impl WorkDispatcher {
             let directory = self.directory.borrow().clone();
             let mut workers = item.eligible_workers(&directory)?;
             if workers.iter().all(|(worker, _)| unfit.contains(worker)) {
-                // The remaining workers have all been tried and the untried ones are gone, so start
+                // All current workers have been tried, because the untried ones have left. Start
                 // over.
                 unfit.clear();
             }
@@ -147,6 +152,7 @@ impl WorkDispatcher {
                 let cached_events = self.histories.lock().cached_event_count(worker, request);
                 Request::WorkflowRequest(WarmHistories::delta(request, cached_events))
             };
+            // Each loss moves the turn on to the next worker in the ranking.
             let ((worker, offer), reply) = self.try_assign(&item, &workers, losses, delta).await;
             let code = reply.code();
             // The lane also bounds the responses that wait for a thread.
@@ -155,7 +161,8 @@ impl WorkDispatcher {
 
             match (code, decoded) {
                 (Code::Taken, Ok((response, _memory))) if fits(&response) => {
-                    if offer.streams.get(&worker.stream) == Some(&true) {
+                    let keeps_histories = offer.streams.get(&worker.stream) == Some(&true);
+                    if keeps_histories {
                         self.histories.lock().record(worker, request);
                     }
                     return Ok(response);
@@ -354,12 +361,12 @@ impl WorkDispatcher {
                 .by_name
                 .contains_key(item.name)
         };
-        let name = self
+        let has_name_limit = self
             .directory
             .borrow()
             .workers(&item.key.namespace, item.app)
-            .any(has_limit)
-            .then(|| item.name.to_owned());
+            .any(has_limit);
+        let name = has_name_limit.then(|| item.name.to_owned());
 
         let lane = self.lanes.lane((
             WorkflowApp::new(item.key.namespace.clone(), item.app),

@@ -1,4 +1,7 @@
-//! The interface of the `workers` module, used by owners, the API and node startup.
+//! The interface to workflow workers: the SDKs that replay turns and run activities.
+//!
+//! Owners of instances send work through it, and the API opens the workers' streams and passes
+//! their responses in.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -264,7 +267,8 @@ impl Workers {
                 ResponseMatch::Ignored => return Ok(()),
             };
 
-        // It is declared before the claim, and so dropped after it.
+        // The guard is declared before the claim, and so dropped after it. When it announces a
+        // loss, owners then no longer find the activity here.
         let mut slot = ActivitySlotGuard {
             streams,
             stream,
@@ -300,9 +304,11 @@ impl Workers {
 
         let ResponseKey { task, instance } = ResponseKey::from_head(kind, head)?;
         let Some(task_id) = task else {
+            // The token is beyond the bytes that were read.
+            let no_token = "";
             self.end_turn(
                 instance,
-                "",
+                no_token,
                 client,
                 WorkOutcome {
                     refused_bytes: bytes as u64,

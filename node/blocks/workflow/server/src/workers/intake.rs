@@ -1,4 +1,4 @@
-//! Accepts the work that owners send to this node.
+//! Accepts the items (workflow turns and activities) that owners send to this node's workers.
 //!
 //! An item waits for capacity only within its owner's call. So the node has no backlog: a worker
 //! that joins elsewhere gets its share, and the items of a terminated instance never begin.
@@ -135,6 +135,7 @@ impl WorkIntake {
 
         let id = WorkId::for_activity(&work.source_app, &request);
         let Some(claim) = self.claims.claim(&id) else {
+            // This node already has the activity. The owner then waits until it has ended.
             return Some(Code::Lost);
         };
         let permits = self

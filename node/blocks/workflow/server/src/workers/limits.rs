@@ -1,5 +1,6 @@
-//! Delays an item until the app's concurrency limits allow it to start. [`ConcurrencyLedger`]
-//! defines the rule.
+//! Delays an item (a workflow turn or an activity) until the app's concurrency limits allow it to
+//! start. [`ConcurrencyLedger`] defines the rule: each item draws a *ticket*, and starts when few
+//! enough items of all nodes are ahead of it.
 //!
 //! The node queries every other node of the app. While one of them is unresponsive but not yet
 //! known to be down, no item starts.
@@ -146,6 +147,7 @@ impl ConcurrencyLimiter {
 
         let peers = self.other_nodes(&permit.class);
         let counts = join_all(peers.iter().map(|node| queries.query(*node, &query))).await;
+        // A node that gives no count is assumed to use all the capacity.
         let ahead = counts
             .into_iter()
             .map(|count| count.flatten().unwrap_or(capacity))
@@ -171,11 +173,11 @@ impl ConcurrencyLimiter {
         let app_nodes =
             |queries: &NodeQueryClient| queries.nodes_for_app(&config.namespace, &config.app_id);
 
-        let mut nodes = queries
-            .get()
-            .filter(|_| *scope != LimitScope::Node)
-            .map(app_nodes)
-            .unwrap_or_default();
+        if *scope == LimitScope::Node {
+            return BTreeSet::new();
+        }
+
+        let mut nodes = queries.get().map(app_nodes).unwrap_or_default();
         nodes.remove(node);
         nodes
     }

@@ -169,7 +169,9 @@ impl WorkerMetrics {
 impl ActivityMeter {
     /// Ends the span, records the execution latency, and starts timing the storage of the result.
     pub fn record_response(&mut self, failure: Option<&TaskFailureDetails>) {
-        if let Some((mut span, failure)) = self.span.take().zip(failure) {
+        if let Some(mut span) = self.span.take()
+            && let Some(failure) = failure
+        {
             span.set_error(&ellipsize(&failure.error_message, MAX_ERROR_CHARS));
         }
 

@@ -1,5 +1,8 @@
-//! Announces this node's workers to the cluster, and tracks those of all nodes. Gossip carries only
-//! a digest of an offer.
+//! Announces this node's workflow workers to the cluster, and tracks those of all nodes, so that
+//! owners know where to send work.
+//!
+//! A node's *offer* lists its worker streams and its app's settings. Gossip carries only a digest
+//! of it, and other nodes fetch the offer when that changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,6 +75,7 @@ pub async fn follow(
         let others = remote_offers
             .iter()
             .filter_map(|(node, offer)| Some((node, (view.node(node)?.node_start, offer.clone()))));
+        // This node's own start number is given as 0: it cannot change while the directory exists.
         let next = directory.borrow().next(
             others
                 .chain(local.map(|local| (local_node, (0, local))))

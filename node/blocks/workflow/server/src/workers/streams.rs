@@ -1,4 +1,5 @@
-//! The streams of this node's workers. [`WorkTable`] has the rules for their items.
+//! The gRPC streams over which this node's workflow workers receive items: turns and activities.
+//! [`WorkTable`] has the rules for their items.
 //!
 //! A stream always ends with the status OK, because the JavaScript SDK does not reconnect after any
 //! other. The HTTP server detects a half-open connection with pings, and drops its streams.
@@ -73,8 +74,8 @@ pub struct WorkerStreams {
     state: Mutex<WorkerStreamsState>,
     /// Notified when a stream may have gained capacity.
     capacity_freed: Notify,
-    /// This node's offer, without the settings. It has the default value until the first stream
-    /// opens.
+    /// What this node announces to owners about its workers, without the settings. It has the
+    /// default value until the first stream opens.
     offer: watch::Sender<WorkerOffer>,
 }
 
@@ -90,6 +91,7 @@ struct WorkerStreamsState {
 /// The queue of items that a worker has not read yet.
 #[derive(Default)]
 struct UnreadItems {
+    /// Each item with its size in bytes.
     items: VecDeque<(WorkItem, usize)>,
     bytes: usize,
     /// When the worker last read an item, or the queue last became non-empty.
@@ -131,8 +133,9 @@ impl WorkerStreams {
         state.table.open(stream, traits);
 
         if !state.is_draining {
-            self.offer
-                .send_modify(|offer| offer.streams.extend([(stream, traits.keeps_histories)]));
+            self.offer.send_modify(|offer| {
+                offer.streams.insert(stream, traits.keeps_histories);
+            });
         }
         self.capacity_freed.notify_waiters();
 
@@ -208,7 +211,9 @@ impl WorkerStreams {
     ) -> ResponseMatch<OpenWork> {
         let mut state = self.state.lock();
         // Older JavaScript SDKs name no instance when an activity fails.
-        if let Some(task) = key.task.filter(|_| key.instance.is_empty()) {
+        if key.instance.is_empty()
+            && let Some(task) = key.task
+        {
             match state.table.only_instance(task, client) {
                 Some(instance) => key.instance = instance,
                 None => self.context.report_worker_failure(
@@ -219,6 +224,7 @@ impl WorkerStreams {
         }
 
         let matched = state.table.match_response(key, token, client);
+        // A late response may have removed an abandoned item that blocked others with its key.
         if !matches!(matched, ResponseMatch::Open(..)) {
             self.capacity_freed.notify_waiters();
         }
@@ -286,7 +292,8 @@ impl WorkerStreams {
     /// Expires overdue turns, pings idle streams, and closes the streams of slow readers.
     pub(super) fn sweep(&self, now: Instant) {
         let mut state = self.state.lock();
-        if !state.table.expire(now).is_empty() {
+        let has_overdue_turns = !state.table.expire(now).is_empty();
+        if has_overdue_turns {
             let advice = "see the log of the app, and move code that waits from the workflow \
                           into an activity";
             self.context

@@ -1,4 +1,5 @@
-//! The state of one lane to one node: its link, and the demand that keeps the link open.
+//! The state of one lane (Raft, calls or bulk data) to one node: its link, and the demand for it.
+//! The lane's *keeper*, the task that dials and redials the link, runs while there is demand.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,10 +54,12 @@ impl LaneSlot {
     pub(super) fn mark_wanted(&self) -> bool {
         let mut demand = self.demand.lock();
         demand.wanted_at = clock::monotonic();
-        !std::mem::replace(&mut demand.has_keeper, true)
+        let had_keeper = std::mem::replace(&mut demand.has_keeper, true);
+        !had_keeper
     }
 
-    /// Decides whether the keeper continues. If not, the next call starts a new one.
+    /// Returns whether the link is still wanted. If not, the keeper counts as ended from now on,
+    /// and the next call starts a new one.
     pub(super) fn keep_or_release_keeper(&self, redial_for: Duration) -> bool {
         let mut demand = self.demand.lock();
         demand.has_keeper =

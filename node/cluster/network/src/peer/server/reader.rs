@@ -1,4 +1,6 @@
-//! Reads an accepted link: first the peer's hello, then its frames until the link ends.
+//! Reads an accepted link: first the peer's hello, which names it, then its frames until the link
+//! ends. The peer is *dismissed*, that is told to send no more calls, when this node stops or the
+//! two are no longer in one cluster.
 
 use std::sync::Arc;
 use std::time::Duration;

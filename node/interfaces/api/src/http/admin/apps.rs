@@ -1,5 +1,8 @@
-//! Handlers that describe apps: what their instances have loaded, and the values in their state
-//! stores.
+//! The handlers of the cluster API that describe apps to operators: the Components and
+//! subscriptions that their instances have loaded, and the values in their state stores.
+//!
+//! Only the node beside an instance knows what it has loaded, so all nodes are asked. A *line* is
+//! one entry of a list in the response, and `silent` names the nodes that have not responded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +29,10 @@ pub async fn list(node: &NodeContext, _: ListApps) -> Result<AppRoster, ApiError
 
     let mut apps = BTreeMap::<[String; 2], Vec<String>>::new();
     for (id, names) in gathered.responses {
-        if let Some(names) = names.filter(|_| queries.process_node(id) == id) {
+        // The node of a shared store runs in an app's process, but is not an instance of that app.
+        if let Some(names) = names
+            && queries.process_node(id) == id
+        {
             apps.entry(names).or_default().push(queries.name(id));
         }
     }
@@ -84,12 +90,13 @@ pub async fn details(node: &NodeContext, request: GetApp) -> Result<AppDetails, 
         ));
     }
 
-    instances.sort_by(|instance, other| instance.0.cmp(&other.0));
+    instances.sort_by(|(name, _), (other_name, _)| name.cmp(other_name));
     let components =
         nodes_by_line(&instances, |instance| instance.components.as_slice()).into_iter();
     let mut components: Vec<_> = components
         .map(|(line, nodes)| AppComponentLine { nodes, ..line })
         .collect();
+    // Ignored Components come first.
     components.sort_by_key(|line| line.ignored.is_none());
     let subscriptions =
         nodes_by_line(&instances, |instance| instance.subscriptions.as_slice()).into_iter();

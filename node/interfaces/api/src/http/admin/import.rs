@@ -2,6 +2,10 @@
 //!
 //! The rows of one actor, or of one bucket of the state API, are committed together. Existing rows
 //! are kept, unless the request has `overwrite=true`. The response says how many rows were written.
+//!
+//! A restore sends the number of its *run* (its current attempt), which is checked against the
+//! *restore mark*, the registry's record of the open restore. The *revision floor* keeps new ETags
+//! above all that the source has given out.
 
 use bytes::Bytes;
 use callboard_actors::admin::errors::write_failed;
@@ -110,10 +114,10 @@ fn load_terms(
 /// Refuses a restore run that the restore mark does not allow.
 ///
 /// The partitions or the mark would refuse such a run later, too. But after a refusal by a
-/// partition, the command would retry for a minute.
+/// partition, the CLI command would retry for a minute.
 fn check_run(node: &NodeContext, run: u64) -> Result<(), ApiError> {
     let mark = restore::mark(&node.blocks.registry.rows());
-    // This node's copy of the mark may be behind.
+    // This node's copy of the mark may be behind, so a newer run passes here.
     if run > mark.run {
         return Ok(());
     }

@@ -1,4 +1,8 @@
-//! The owners of actor types, consumer groups and services, for operators.
+//! The handlers of the cluster API that list, share, move and free *names*: actor types, consumer
+//! groups and services.
+//!
+//! With `--name-owners`, each name belongs to certain apps, so that no other app can use it. The
+//! owners are rows of the registry (`callboard_registry_core::names`).
 
 use callboard_actors::admin::errors::read_failed;
 use callboard_admin::cluster::{NameOwnership, NamesAnswer};
@@ -25,7 +29,8 @@ pub async fn list(node: &NodeContext, request: ListNames) -> Result<NamesAnswer,
     })
     .await?;
 
-    let last = lines.last().filter(|_| lines.len() == limit);
+    let is_page_full = lines.len() == limit;
+    let last = if is_page_full { lines.last() } else { None };
     let next = last.map(|line| encode_cursor(&[&line.namespace, &line.kind, &line.name]));
     Ok(NamesAnswer {
         names: lines.into_iter().map(ownership).collect(),
@@ -59,7 +64,8 @@ pub async fn transfer(node: &NodeContext, request: MoveName) -> Result<NameOwner
 pub async fn free(node: &NodeContext, request: FreeName) -> Result<NameOwnership, ApiError> {
     let (namespace, name) = resolve_name(node, request.namespace, &request.kind, &request.name)?;
 
-    // The next user of a group would get the events that wait for it.
+    // A consumer group that a topic still has is not freed, because its next owner would get the
+    // events that wait for it.
     if name.kind == OwnedKind::ConsumerGroup {
         let filter = TopicFilter {
             namespace: Some(namespace.clone()),

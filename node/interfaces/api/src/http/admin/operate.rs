@@ -1,7 +1,9 @@
-//! Requests about the cluster itself: its nodes and partitions, and the removal of nodes.
+//! The handlers of the cluster API for the cluster itself: its status, nodes and partitions, the
+//! draining and removal of nodes, recovery, and the rotation of keys and tokens.
 //!
-//! Each node can respond for the whole cluster. The response names the nodes that are up but
-//! unresponsive.
+//! Each node can respond for the whole cluster, from a *survey*: the reports that it collects from
+//! all nodes. The response names the nodes that are up but unresponsive. `listing` converts a
+//! survey to the API's types.
 
 mod listing;
 
@@ -67,8 +69,8 @@ pub async fn status(node: &NodeContext, _: GetStatus) -> Result<StatusAnswer, Ap
         },
         partitions: PartitionTally {
             total: summary.partitions,
-            splitting_to: Some(summary.target_partitions)
-                .filter(|target| *target > summary.partitions),
+            splitting_to: (summary.target_partitions > summary.partitions)
+                .then_some(summary.target_partitions),
             unowned: summary.unowned.iter().copied().map(group_label).collect(),
             without_quorum: summary
                 .without_quorum
@@ -206,6 +208,7 @@ pub async fn moves(node: &NodeContext, _: ListMoves) -> Result<MovesAnswer, ApiE
     })
 }
 
+/// Succeeds if the node's replicas are ready and the owner of a partition proves that it serves.
 pub async fn ready(node: &NodeContext, _: CheckReady) -> Result<(), ApiError> {
     match *node.phase.borrow() {
         NodePhase::Starting => return Err(try_later("the node is starting")),
@@ -287,7 +290,8 @@ async fn drain_other(node: &NodeContext, id: &str) -> Result<DepartureAnswer, Ap
         turns: 0,
         left: false,
     };
-    Ok(departure_response(&remaining, false))
+    let is_done = false;
+    Ok(departure_response(&remaining, is_done))
 }
 
 /// Hands the store that this machine's nodes share to another process.

@@ -1,5 +1,8 @@
-//! Begins and ends a restore: changes its mark in the registry, and its hold in the partitions.
-//! [`callboard_registry_core::restore_mark`] has the order of the requests.
+//! The handlers of the cluster API that begin and end the restore of a backup.
+//!
+//! They change its *mark*, the registry row that allows one restore at a time, and its *hold*,
+//! which keeps the partitions from serving half-restored data. A *run* is one attempt at the
+//! restore. [`callboard_registry_core::restore_mark`] has the order of the requests.
 //!
 //! A request that is cut off leaves the mark open, so the same request can finish its work, on any
 //! node.
@@ -130,7 +133,8 @@ async fn check_cluster(
         return Err(ApiError::bad_request(refusal));
     }
 
-    // Older events and cursors would replace events that wait.
+    // A cluster that has topics keeps them, because the backup's older events and cursors would
+    // replace events that wait.
     let keeps_topics = request.plan.is_whole() && has_topics(node).await?;
     change_mark(node, MarkChange::Of(run, RunStep::Accept { keeps_topics })).await
 }
@@ -199,33 +203,21 @@ async fn find_existing_data(node: &NodeContext) -> Result<Option<&'static str>, 
 
 /// Whether the cluster has any state.
 ///
-/// The rows of shards do not count: an app registers its consumer groups when it starts, even in a
-/// new cluster.
+/// The rows of topic shards do not count: an app registers its consumer groups when it starts, even
+/// in a new cluster.
 async fn has_state(node: &NodeContext) -> Result<bool, ApiError> {
-    let mut first = node
-        .blocks
-        .actors
-        .scan_state(None, 1)
-        .await
-        .map_err(try_later)?
-        .rows
-        .pop();
-    if first
-        .as_ref()
-        .is_some_and(|row| &*row.actor.namespace == SHARDS_NAMESPACE)
-    {
-        let after = after_namespace(SHARDS_NAMESPACE);
-        first = node
-            .blocks
-            .actors
-            .scan_state(Some(after), 1)
-            .await
-            .map_err(try_later)?
-            .rows
-            .pop();
+    let actors = &node.blocks.actors;
+    let mut page = actors.scan_state(None, 1).await.map_err(try_later)?;
+    let Some(first) = page.rows.pop() else {
+        return Ok(false);
+    };
+    if &*first.actor.namespace != SHARDS_NAMESPACE {
+        return Ok(true);
     }
 
-    Ok(first.is_some())
+    let after = after_namespace(SHARDS_NAMESPACE);
+    let page = actors.scan_state(Some(after), 1).await.map_err(try_later)?;
+    Ok(!page.rows.is_empty())
 }
 
 /// Whether the cluster has any reminders or jobs.
@@ -251,8 +243,8 @@ async fn has_reminders(node: &NodeContext) -> Result<bool, ApiError> {
     Ok(false)
 }
 
-/// Whether a shard has a head. The registry of groups has none, and an interrupted restore has not
-/// written it yet.
+/// Whether the cluster has topics, which shows in a topic shard that has its head row. The shard
+/// that registers consumer groups has no head, and an interrupted restore has not written one yet.
 async fn has_topics(node: &NodeContext) -> Result<bool, ApiError> {
     let mut after = before_actor(SHARDS_NAMESPACE, "", "");
     loop {
@@ -266,7 +258,7 @@ async fn has_topics(node: &NodeContext) -> Result<bool, ApiError> {
             return Ok(false);
         };
         match ShardKey::from_storage_key(&row.actor) {
-            // Only the head sorts after this key.
+            // Skip the shard's other rows: only the head sorts after this key.
             Some(_) if row.key.as_str() != HEAD_KEY => after = (row.actor, "}".to_owned()),
             shard => return Ok(shard.is_some()),
         }
@@ -284,7 +276,7 @@ async fn change_mark(node: &NodeContext, change: MarkChange) -> Result<RestoreMa
 
 /// Sends a request to the registry, and returns the body of its response.
 ///
-/// A refusal becomes 400 rather than 409, because the commands retry on 409.
+/// A refusal becomes 400 rather than 409, because the CLI commands retry on 409.
 async fn call_registry(node: &NodeContext, request: RegistryRequest) -> Result<Bytes, ApiError> {
     let response = Box::pin(node.blocks.registry.handle_request(request)).await;
     let text = String::from_utf8_lossy(&response.body);

@@ -1,8 +1,9 @@
-//! Reads one stored value, or exports rows as JSON lines. It never activates an actor.
+//! The handler of the cluster API that reads one stored value, or exports rows as JSON lines. It
+//! never activates an actor.
 //!
-//! The app id in a key is the one that registered the type first. Without a namespace, a single
-//! value is that of this node's namespace if there is one, else that of the only namespace that has
-//! one.
+//! Keys have Dapr's form `app||type||id||key`. The store does not keep the app id, so it is the one
+//! that registered the type first. Without a namespace, a single value is that of this node's
+//! namespace if there is one, else that of the only namespace that has one.
 
 use std::collections::BTreeSet;
 
@@ -188,13 +189,16 @@ async fn state_lines(
         lines.push(&line).map_err(unencodable)?;
     }
 
-    // A full page continues at the cursor of its last line. A page that ended early needs an extra
-    // line.
+    // After the last state row, an export continues with the first reminder.
     let reminders = request
         .reminders
         .then(|| reminder_cursor(&before_actor("", "", "")));
     let next = more.as_ref().map(encode_position).or(reminders);
-    lines_response(lines, next.filter(|_| rows.len() < limit))
+
+    // A full page continues at the cursor of its last line. A page that ended early needs an extra
+    // line.
+    let has_ended_early = rows.len() < limit;
+    lines_response(lines, if has_ended_early { next } else { None })
 }
 
 /// Evaluates a state row against `prefix`, within the namespace of `apps`.
@@ -320,10 +324,9 @@ async fn reminder_lines(
         count += 1;
     }
 
-    lines_response(
-        lines,
-        more.as_ref().map(reminder_cursor).filter(|_| count < limit),
-    )
+    let next = more.as_ref().map(reminder_cursor);
+    let has_ended_early = count < limit;
+    lines_response(lines, if has_ended_early { next } else { None })
 }
 
 fn reminder_cursor((actor, name): &ScanPosition) -> String {
@@ -384,7 +387,7 @@ impl<'a> TypeApps<'a> {
 
 /// Describes a stored value.
 ///
-/// In place of a secret value, a reader gets `null` and `"hidden":true`.
+/// In place of a secret value, a caller with the role `Reader` gets `null` and `"hidden":true`.
 fn listing(
     apps: &TypeApps<'_>,
     actor: &ActorKey,
@@ -396,7 +399,8 @@ fn listing(
     let hidden = role == Some(OperatorRole::Reader) && has_secret_values(actor);
     let visible_bytes: &[u8] = if hidden { b"null" } else { &stored.value[..] };
     let mut value = to_embedded_json(visible_bytes);
-    // JSON has line breaks only between its tokens. They would break a list of lines.
+    // Line breaks would break a list of JSON lines. JSON has them only between tokens, so spaces
+    // can replace them.
     if value.get().contains(['\n', '\r']) {
         value = to_embedded_json(value.get().replace(['\n', '\r'], " ").as_bytes());
     }

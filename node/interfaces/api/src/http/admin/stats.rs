@@ -1,5 +1,9 @@
-//! Statistics, last turns, and slow and failed calls: queries all nodes, and merges their
-//! responses.
+//! The handlers of the cluster API for call statistics, the last turns of an actor, slow and failed
+//! calls, and traces. Each node keeps only its own records, so these query all nodes and merge
+//! their responses.
+//!
+//! A *step* is one timed part of a call on one node, and a *waterfall* shows the steps of a trace
+//! on a time axis. `silent` names the nodes that have not responded.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -87,6 +91,7 @@ fn serving_app(node: &NodeContext, name: &SeriesName<String>) -> (String, String
             (namespace, app)
         }
         CalleeKind::Handler(_) => (namespace, callee),
+        // A callee `app.namespace` is an app of a different namespace, if such an app exists.
         CalleeKind::App => match name.callee.split_once('.') {
             Some((app, other_namespace)) if view.instances(other_namespace, app).is_some() => {
                 (other_namespace.to_owned(), app.to_owned())
@@ -108,7 +113,8 @@ struct CallSum {
 impl CallSum {
     fn add(&mut self, counts: &CallCounts, seconds: f64) {
         self.counts.add(counts);
-        // One call in the first millisecond of a period is not a thousand calls a second.
+        // The period counts as at least a second: one call in its first millisecond is not a
+        // thousand calls a second.
         self.calls_per_second += counts.calls() as f64 / seconds.max(1.0);
         self.errors_per_second += counts.errors as f64 / seconds.max(1.0);
     }
@@ -352,7 +358,8 @@ pub async fn traces(node: &NodeContext, request: ListTraces) -> Result<NotableCa
         );
     }
 
-    // Several calls of one trace may be listed. The longest one has made the others.
+    // Keep one call of each trace: a failed one if there is any, and among those the longest, which
+    // has made the others.
     calls.sort_by_key(|(_, call)| {
         (
             call.step.trace,
@@ -406,11 +413,12 @@ pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfal
         for (id, found) in gathered.responses {
             truncated |= found.is_truncated;
             for step in found.steps {
-                traces.extend(
-                    step.link
-                        .map(|link| link.trace)
-                        .filter(|linked| queried.insert(*linked)),
-                );
+                if let Some(link) = step.link {
+                    let is_new = queried.insert(link.trace);
+                    if is_new {
+                        traces.push(link.trace);
+                    }
+                }
                 steps.push((id, step));
             }
         }

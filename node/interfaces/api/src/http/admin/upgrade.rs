@@ -1,4 +1,5 @@
-//! Lists the version of each node, and finishes an upgrade.
+//! The handlers of the cluster API for a rolling upgrade. They list the version of each node, and
+//! finish the upgrade, which moves the cluster to the new protocol once all nodes support it.
 
 use callboard_admin::requests::{FinishUpgrade, GetUpgrade};
 use callboard_admin::upgrade::{NodeVersion, UpgradeProgress};

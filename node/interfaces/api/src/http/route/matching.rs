@@ -1,4 +1,5 @@
-//! Matches a method and a path against the routes, and decodes the parameters.
+//! Matches a method and a path against the routes of the HTTP API (those of Dapr, the cluster API,
+//! the registry and the ingress), and decodes the parameters.
 
 use std::borrow::Cow;
 
@@ -68,12 +69,15 @@ fn match_path(method: &Method, path: &str) -> Result<Option<ApiRoute>, RouteErro
         ApiVersion::Stable => match_node_route(method, rest)?,
         ApiVersion::Alpha1 | ApiVersion::Alpha2 | ApiVersion::Beta1 => None,
     };
-    let unsupported =
-        || UnsupportedApi::from_path_segment(rest.split_once('/')?.0).map(ApiRoute::Unsupported);
+    let unsupported = || {
+        let (first_segment, _) = rest.split_once('/')?;
+        UnsupportedApi::from_path_segment(first_segment).map(ApiRoute::Unsupported)
+    };
     Ok(route.or_else(unsupported))
 }
 
-/// Whether the path belongs to one of the registry's APIs.
+/// Whether the path belongs to one of the service registry's APIs. The paths are those of the
+/// products that it imitates, such as ServiceComb.
 fn is_registry_path(path: &str) -> bool {
     let mut segments = path.split('/').skip(1);
     match (segments.next(), segments.next(), segments.next()) {

@@ -12,6 +12,10 @@
 //! A reminder needs several keys, which come in any order. So [`DaprKeys::index_row`] sees all keys
 //! first. Nothing is guessed: a key with two possible meanings is an error until a flag decides.
 //!
+//! The cluster keeps the values of the state API in *buckets*, which are stored like actors. A
+//! store's *layout* (`partitionBy`) says whether all keys of a prefix share one bucket, or each key
+//! has its own.
+//!
 //! Sources: Dapr's pages "State management API reference" (key scheme), "How-To: Encrypt
 //! application state", and "How-to: Enable partitioning of actor reminders".
 
@@ -398,7 +402,8 @@ impl DaprKeys {
 
     /// Assigns an actor type to `app`, and fails if another app has it.
     ///
-    /// Dapr keeps the actors of each app apart, whereas here the actors of two apps would be mixed.
+    /// Dapr keeps the actors of each app apart. This cluster does not, so it would mix the actors
+    /// of two apps with the same type.
     fn claim_actor_type(&mut self, actor_type: &str, app: &str) -> anyhow::Result<()> {
         if let Some(first) = self.app_by_actor_type.get(actor_type) {
             ensure!(

@@ -60,6 +60,7 @@ impl ImportScope {
             .skipped_apps
             .iter()
             .any(|skipped| Some(skipped.as_str()) == app);
+        // In the key of a state store's value, `actor_type` is the name of the store.
         let is_other_store =
             bucket::is_bucket_namespace(&actor.namespace) && *actor.actor_type != *self.store;
         !was_skipped && !is_other_store && bucket::app_namespace(&actor.namespace) == self.namespace
@@ -78,14 +79,17 @@ impl ImportScope {
         mark
     }
 
-    /// Parses a mark. Returns `None` if it belongs to another source.
+    /// Parses a mark. Returns `None` if it belongs to a different source.
     fn from_mark(namespace: &str, mark: &str, source: &str) -> Option<Self> {
         let (store, filters) = mark.split_once(&import_mark::key("", source))?;
         let mut apps = filters.trim_end_matches(WITHOUT_REMINDERS).split(SKIP_APP);
 
         // Text before the first flag belongs to a longer name, such as that of database 10 beside
         // database 1.
-        apps.next()?.is_empty().then(|| Self {
+        if !apps.next()?.is_empty() {
+            return None;
+        }
+        Some(Self {
             namespace: namespace.to_owned(),
             store: store.to_owned(),
             skipped_apps: apps.map(str::to_owned).collect(),

@@ -1,5 +1,5 @@
-//! One line of the input. It is a line of `state export`, or it has a key and a value as Dapr
-//! stores them.
+//! One line of the input of `callboard import`. It is a line of `state export`, or it has a key and
+//! a value as Dapr stores them.
 
 use anyhow::{Context, bail};
 use base64::Engine as _;
@@ -35,7 +35,7 @@ pub struct DaprRow {
     pub expires_at: Option<Timestamp>,
 }
 
-/// The fields that only a line of `state export` has.
+/// The fields that distinguish the other kinds of lines from one of Dapr's rows.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct LineKindMarkers {

@@ -72,9 +72,11 @@ impl RedisSource {
         let info = url.into_connection_info().map_err(invalid_url)?;
 
         let settings = info.redis_settings().clone();
-        let info = match password.filter(|_| settings.password().is_none()) {
-            Some(password) => info.set_redis_settings(settings.set_password(password)),
-            None => info,
+        let info = match password {
+            Some(password) if settings.password().is_none() => {
+                info.set_redis_settings(settings.set_password(password))
+            }
+            Some(_) | None => info,
         };
         Ok(Self(info))
     }
@@ -191,6 +193,7 @@ impl RedisSource {
 /// Parses the host and port of each node that has slots, from lines like
 /// `id ip:port@bus,name flags master 0 0 1 connected 0-99`.
 pub fn parse_masters(nodes: &str) -> anyhow::Result<Vec<(String, u16)>> {
+    // The slots follow eight fixed fields.
     let with_slots = nodes
         .lines()
         .filter(|line| line.split_whitespace().count() > 8);
@@ -263,18 +266,16 @@ fn read_page(
     connection.send_packed_command(&pipeline.get_packed_pipeline())?;
     for (key, kind) in requested {
         let ttl_millis: i64 = read_response(connection)?;
-        let expires_at = u64::try_from(ttl_millis)
+        // `PTTL` is negative if the key does not expire.
+        let estimated_expiry = u64::try_from(ttl_millis)
             .ok()
             .map(|ttl_millis| now.saturating_add(Duration::from_millis(ttl_millis)));
         // Redis 7 and later report the exact time, which is the same in each import.
-        let exact_millis = if let Value::Int(millis @ 1..) = connection.recv_response()? {
-            Some(millis)
+        let expires_at = if let Value::Int(millis @ 1..) = connection.recv_response()? {
+            Some(Timestamp::from_micros(millis.saturating_mul(1_000)))
         } else {
-            None
+            estimated_expiry
         };
-        let expires_at = exact_millis
-            .map(|millis| Timestamp::from_micros(millis.saturating_mul(1_000)))
-            .or(expires_at);
 
         sink(match kind.read_value(connection)? {
             Some(value) => ImportLine::Dapr(DaprRow {
@@ -319,6 +320,7 @@ impl RedisKeyType {
             Self::Hash => {
                 let (data, version): (Option<Vec<u8>>, Option<Vec<u8>>) =
                     read_response(connection)?;
+                // A hash without a version was not written by Dapr.
                 version.and(data)
             }
             Self::Text => read_response(connection)?,

@@ -182,8 +182,8 @@ impl ListedReminder {
         let period =
             period.filter(|period| !period.interval.is_zero() && !period.interval.is_negative());
 
-        // An earlier track belongs to a reminder that this one has replaced. Tracks have whole
-        // seconds.
+        // A track from before the first due time belongs to a reminder that this one has replaced.
+        // The comparison is in whole seconds, because tracks have no finer times.
         let fired = match progress {
             Some(&DaprProgress::Track {
                 last: Some(last),
@@ -255,7 +255,10 @@ pub fn parse_scheduler_job(
             let from = last
                 .or(time_from_proto(stored.start))
                 .context("the job has no time")?;
-            JobSchedule::new("", &schedule, None, "", from)?.plan().due
+            let (no_due_time, no_repeats, no_ttl) = ("", None, "");
+            JobSchedule::new(no_due_time, &schedule, no_repeats, no_ttl, from)?
+                .plan()
+                .due
         }
     };
 
@@ -314,7 +317,10 @@ fn job_actor_and_name(key: &str, owner: DaprJobOwnerProto) -> anyhow::Result<(Ac
 /// Converts a schedule such as `@every 1m30s` to the period of a reminder.
 fn schedule_to_period(schedule: &str, repeats: Option<u64>) -> anyhow::Result<String> {
     let interval = schedule.strip_prefix("@every ").unwrap_or(schedule);
-    let Some(repeats) = repeats.filter(|_| !interval.is_empty()) else {
+    if interval.is_empty() {
+        return Ok(String::new());
+    }
+    let Some(repeats) = repeats else {
         return Ok(interval.to_owned());
     };
 
@@ -368,14 +374,19 @@ fn remaining_record(
     spec: ReminderSpec,
     due: Option<Timestamp>,
 ) -> Option<BackupRecord> {
-    let due =
-        due.filter(|due| spec.repeats != Some(0) && spec.expires_at.is_none_or(|end| *due <= end))?;
+    let due = due?;
+    let expires_before_due = spec.expires_at.is_some_and(|end| end < due);
+    if spec.repeats == Some(0) || expires_before_due {
+        return None;
+    }
 
     // A one-shot reminder must not have an expiry.
-    let spec = ReminderSpec {
-        expires_at: spec.expires_at.filter(|_| !spec.period.is_empty()),
-        ..spec
+    let expires_at = if spec.period.is_empty() {
+        None
+    } else {
+        spec.expires_at
     };
+    let spec = ReminderSpec { expires_at, ..spec };
     let reminder = StoredReminder {
         spec,
         reminder_version: 0,

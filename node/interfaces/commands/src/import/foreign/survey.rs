@@ -21,7 +21,8 @@ const MAX_OPEN_WORKFLOWS: usize = 20;
 /// A summary of the rows that an import will load, will skip, and cannot read.
 #[derive(Default)]
 pub struct ImportSurvey {
-    /// Row counts by namespace, kind of row, and owner.
+    /// Row counts by namespace, kind of row, and the actor type, store or app that the rows belong
+    /// to.
     destinations: BTreeMap<[String; 3], u64>,
     /// Counts of skipped rows, by category.
     skipped: BTreeMap<&'static str, u64>,
@@ -116,7 +117,8 @@ impl ImportSurvey {
     }
 }
 
-/// Returns the namespace, kind of row, and owner under which `record` is counted.
+/// Returns the namespace, the kind of row, and the actor type, store or app under which `record` is
+/// counted.
 fn destination_for(record: &BackupRecord) -> [String; 3] {
     let (actor, category) = match record {
         BackupRecord::State { actor, .. } => (actor, "keys of actors"),
@@ -130,27 +132,23 @@ fn destination_for(record: &BackupRecord) -> [String; 3] {
         return [namespace, "rows of workflows", actor_type].map(str::to_owned);
     }
 
-    match (
-        StateBucket::from_storage_key(actor),
-        job::parse_app_id(&actor.actor_type),
-    ) {
-        (
-            Some(StateBucket {
-                namespace,
-                store,
-                prefix,
-                ..
-            }),
-            _,
-        ) => {
-            let store_label = if prefix.is_empty() {
-                store
-            } else {
-                format!("{store}, prefix {prefix}")
-            };
-            [namespace, "keys of stores".to_owned(), store_label]
-        }
-        (None, Some(app)) => [&*actor.namespace, "jobs", app].map(str::to_owned),
-        (None, None) => [&*actor.namespace, category, &*actor.actor_type].map(str::to_owned),
+    if let Some(StateBucket {
+        namespace,
+        store,
+        prefix,
+        ..
+    }) = StateBucket::from_storage_key(actor)
+    {
+        let store_label = if prefix.is_empty() {
+            store
+        } else {
+            format!("{store}, prefix {prefix}")
+        };
+        return [namespace, "keys of stores".to_owned(), store_label];
+    }
+
+    match job::parse_app_id(&actor.actor_type) {
+        Some(app) => [&*actor.namespace, "jobs", app].map(str::to_owned),
+        None => [&*actor.namespace, category, &*actor.actor_type].map(str::to_owned),
     }
 }

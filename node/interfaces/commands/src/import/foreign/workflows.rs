@@ -1,4 +1,5 @@
 //! Reads the rows of Dapr's workflows as far as needed to tell which instances have not ended.
+//! Workflows are not imported from Dapr, so the import warns about these.
 //!
 //! Each instance has one row `app||dapr.internal.NAMESPACE.APP.workflow||id||metadata`. It has
 //! ended if one of its rows `history-NNNNNN` is a `HistoryEvent` with `executionCompleted`.

@@ -1,4 +1,5 @@
-//! The page that lists all topics with the lag of their consumer groups.
+//! The console's page that lists all topics with the lag of their consumer groups. A topic has one
+//! row for each of its groups.
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::requests::ListTopics;
@@ -103,6 +104,8 @@ fn topic_table(topics: &[TopicLine]) -> Markup {
     )
 }
 
+/// Renders a consumer group's name, subscribers, lag, oldest waiting event, and its numbers of
+/// retrying and parked (given up) events.
 pub(super) fn group_cells(topic: &ViewedTopic<'_>, group: &ConsumerGroupLine) -> [Markup; 6] {
     let parked_url = topic.url("/topic", &group.group, "");
     [

@@ -1,8 +1,11 @@
 //! Converts requests of turns into messages of an app's event stream, and the app's messages into
-//! responses. Pure code.
+//! responses.
 //!
 //! The rest of the node calls every app with HTTP requests. Because this module translates them,
 //! owners and hosts need not know which kind of app they have.
+//!
+//! The app is the gRPC client of the stream. So Dapr's message types call what the node sends a
+//! "response", and what the app sends a "request".
 
 use std::collections::HashMap;
 
@@ -169,19 +172,20 @@ impl StreamRequest {
 impl RequestSubject {
     /// Classifies a request by `method`, the part of the path after `method/`.
     fn parse(method: &str, request: &Request<Bytes>) -> Option<Self> {
-        let name = |kind: &str| {
+        let name_after = |prefix: &str| {
             method
-                .strip_prefix(kind)
+                .strip_prefix(prefix)
                 .filter(|name| !name.contains('/'))
                 .and_then(decode_segment)
         };
 
         // A method may have the same name as a reminder's or a timer's path. The body tells them
         // apart.
-        if let Some((name, body)) = name("remind/").zip(StreamCallback::parse(request.body())) {
+        let parse_body = || StreamCallback::parse(request.body());
+        if let (Some(name), Some(body)) = (name_after("remind/"), parse_body()) {
             return Some(RequestSubject::Reminder { name, body });
         }
-        if let Some((name, body)) = name("timer/").zip(StreamCallback::parse(request.body())) {
+        if let (Some(name), Some(body)) = (name_after("timer/"), parse_body()) {
             return Some(RequestSubject::Timer { name, body });
         }
 
@@ -282,11 +286,11 @@ pub fn parse_response(message: FromApp) -> Option<(String, Response<Bytes>)> {
         RequestType::ReminderResponse(reply) | RequestType::TimerResponse(reply) => {
             (reply.id, firing_response(reply.cancel))
         }
-        RequestType::DeactivateResponse(reply) => (reply.id, firing_response(false)),
+        RequestType::DeactivateResponse(reply) => (reply.id, Response::new(Bytes::new())),
 
         RequestType::RequestFailed(failed) => {
             let mut response = Response::new(Bytes::from(failed.message));
-            // The app has no such type or method, so a retry would not help.
+            // `NotFound` means that the app has no such type or method, so a retry would not help.
             let permanent =
                 i32::try_from(failed.code).is_ok_and(|code| Code::from_i32(code) == Code::NotFound);
             *response.status_mut() = if permanent {

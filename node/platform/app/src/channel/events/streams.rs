@@ -1,5 +1,5 @@
 //! Tracks which event stream serves which actor type, and at which stream each actor's instance
-//! lives. Pure code.
+//! lives. An app opens such gRPC streams to its node to receive actor calls over them.
 //!
 //! The newest stream that declares a type serves it. When that stream ends, the newest of the
 //! others takes over. In both cases the host ends each instance of the type before it opens the
@@ -83,11 +83,12 @@ impl StreamTable {
     /// there. If the instance's own stream has ended, this is the stream that serves the type: the
     /// same process may have opened it, and may still have the instance.
     pub fn locate(&self, actor: &ActorName) -> Option<(StreamId, InstancePresence)> {
+        let (actor_type, _) = actor;
         match self.instances.get(actor) {
             Some(stream) => Some((*stream, InstancePresence::Known)),
             None => self
                 .serving
-                .get(actor.0.as_str())
+                .get(actor_type.as_str())
                 .map(|stream| (*stream, InstancePresence::Possible)),
         }
     }

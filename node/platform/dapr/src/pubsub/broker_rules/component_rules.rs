@@ -1,4 +1,5 @@
-//! Interprets the broker-specific settings of a Component.
+//! Interprets the broker-specific settings of a pub/sub Component, so that the built-in broker
+//! behaves like the one that the Component names. `table` lists the settings.
 
 use std::time::Duration;
 
@@ -6,7 +7,8 @@ use super::table::{BrokerRule, SETTINGS, SettingEffect};
 use super::values::{RuleError, RuleValue, configured_rules};
 use crate::pubsub::broker_kind::BrokerKind;
 
-/// The one group of a queue. No app has this id, so no app owns the group alone.
+/// The only consumer group of a Service Bus queue, which all apps share. No app has this id, so no
+/// app owns the group alone.
 const QUEUE_GROUP: &str = "@queue";
 
 /// How an exchange of `RabbitMQ` compares the routing key of an event with a binding key.
@@ -51,6 +53,7 @@ pub struct PubsubRules {
     pub(super) max_calls: u32,
     /// Whether `common_key` applies.
     pub(super) is_ordered: bool,
+    /// The ordering key that the Component gives to its events.
     pub(super) common_key: Option<String>,
 }
 

@@ -26,12 +26,14 @@ impl PubsubRules {
         find: impl Fn(&'static str) -> Option<&'a str>,
     ) -> Result<PublishTerms, RuleError> {
         let common_key = || {
-            self.common_key
-                .as_ref()
-                .filter(|_| self.is_ordered)
-                .cloned()
+            if self.is_ordered {
+                self.common_key.clone()
+            } else {
+                None
+            }
         };
-        // With `fifo`, an event cannot leave its message group.
+        // With `fifo` of SNS/SQS, the common key takes precedence over an event's own. For other
+        // brokers it is only the fallback.
         let mut key = if self.kind == BrokerKind::SnsSqs {
             common_key()
         } else {

@@ -64,6 +64,7 @@ impl PubsubRules {
         let mut terms = SubscriptionTerms {
             pattern,
             group,
+            // Without `routingKey`, the queue is bound with the empty key.
             bindings: self.bindings(""),
             max_calls: self.max_calls,
             is_ordered: false,
@@ -72,6 +73,7 @@ impl PubsubRules {
 
         for (effect, value) in configured_rules(SUBSCRIBE, self.kind, find) {
             match effect {
+                // A queue has only one group, so a requested one is ignored.
                 SubscribeEffect::Group if self.kind == BrokerKind::ServiceBusQueues => {}
                 SubscribeEffect::Group => {
                     terms.group.get_or_insert_with(|| value.text.to_owned());
@@ -91,8 +93,10 @@ impl PubsubRules {
                 }
                 SubscribeEffect::Sessions => terms.is_ordered = value.is_true()?,
                 SubscribeEffect::MaxSessions => {
-                    let max_sessions = value.limit()?.filter(|_| terms.is_ordered);
-                    terms.max_calls = terms.max_calls.min(max_sessions.unwrap_or(u32::MAX));
+                    let max_sessions = value.limit()?;
+                    if terms.is_ordered {
+                        terms.max_calls = terms.max_calls.min(max_sessions.unwrap_or(u32::MAX));
+                    }
                 }
             }
         }
@@ -131,6 +135,7 @@ impl PubsubRules {
         ))
     }
 
+    /// Parses comma-separated binding keys, as the Component's kind of exchange interprets them.
     fn bindings(&self, list: &str) -> BTreeSet<BindingKey> {
         let keys = list.split(',').map(str::to_owned);
         match self.exchange {

@@ -1,4 +1,4 @@
-//! Finds the names of the table that a user has set, and parses their values.
+//! Finds which of the broker-specific names in `table` a user has set, and parses their values.
 
 use std::str::FromStr;
 use std::time::Duration;

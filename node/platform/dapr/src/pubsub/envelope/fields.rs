@@ -38,16 +38,18 @@ pub(crate) fn read_fields(
 ) -> Result<BTreeMap<String, &RawValue>, Error> {
     let mut json = serde_json::Deserializer::from_slice(envelope);
     let fields = json
-        .deserialize_map(LimitedFields(max_fields))
+        .deserialize_map(LimitedFields { max_fields })
         .and_then(|fields| json.end().map(|()| fields));
     let fields = fields.map_err(|error| Error::InvalidCloudEvent(error.to_string()))?;
     OverBudget::check_limit(fields.len() as u64, max_fields, "fields in its CloudEvent")?;
     Ok(fields)
 }
 
-/// A visitor that keeps at most one field more than its limit, because small fields expand greatly
-/// in memory.
-struct LimitedFields(u64);
+/// A visitor that drops the fields beyond its limit, because small fields expand greatly in memory.
+/// It keeps one too many, so that the caller can detect the excess.
+struct LimitedFields {
+    max_fields: u64,
+}
 
 impl<'de> Visitor<'de> for LimitedFields {
     type Value = BTreeMap<String, &'de RawValue>;
@@ -59,7 +61,7 @@ impl<'de> Visitor<'de> for LimitedFields {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
         let mut fields = BTreeMap::new();
         while let Some((name, json)) = entries.next_entry()? {
-            if fields.len() as u64 <= self.0 {
+            if fields.len() as u64 <= self.max_fields {
                 fields.insert(name, json);
             }
         }
@@ -135,8 +137,8 @@ impl<'a> EnvelopeFields<'a> {
         Some(at)
     }
 
-    /// Sets the fields that the metadata `cloudevent.<field>` gives, and returns whether there is
-    /// one.
+    /// Sets the fields that the metadata `cloudevent.<field>` gives, and returns whether it gives
+    /// any.
     pub(super) fn set_overrides(&mut self, metadata: &'a EventMetadata) -> bool {
         let mut has_any = false;
         // `traceparent` comes after `traceid`, so it wins.
@@ -166,8 +168,8 @@ impl<'a> EnvelopeFields<'a> {
         self.put(name, FieldValue::Text(text.into()));
     }
 
-    /// Sets fields whose names a client has chosen. They may be many, so this does not search for
-    /// each one.
+    /// Sets fields whose names a client has chosen. There may be many, so this avoids the linear
+    /// search that `set` does for each.
     pub fn set_all(&mut self, texts: BTreeMap<Cow<'a, str>, &'a str>) {
         self.0.retain(|(name, _)| !texts.contains_key(name));
         self.0.extend(
@@ -196,6 +198,7 @@ impl<'a> EnvelopeFields<'a> {
     /// Replaces `out` by one object with these fields, and then the members of the compact object
     /// `other`.
     pub(super) fn write_json(&self, other: &[u8], out: &mut Vec<u8>) {
+        // The constants count the quotes, the colon and the comma.
         let size = |(name, value): &(Cow<'_, str>, FieldValue<'_>)| match value {
             FieldValue::Text(text) => name.len() + text.len() + 6,
             FieldValue::Json(json) => name.len() + json.len() + 4,
@@ -219,6 +222,7 @@ impl<'a> EnvelopeFields<'a> {
         if out.len() > 1 && other != b"{}" {
             out.push(b',');
         }
+        // Skip the opening brace of `other`. Its closing brace ends the whole object.
         out.extend_from_slice(&other[1..]);
     }
 
@@ -235,6 +239,7 @@ impl<'a> EnvelopeFields<'a> {
             .find_map(|(key, value)| (key == name).then_some(value))
     }
 
+    /// Whether the field is present and not `null`.
     pub(super) fn has(&self, name: &str) -> bool {
         self.get(name)
             .is_some_and(|value| !matches!(value, FieldValue::Json(json) if json == "null"))

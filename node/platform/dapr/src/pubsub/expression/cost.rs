@@ -1,4 +1,6 @@
-//! Estimates an upper bound of the work and memory that a CEL expression needs for one event.
+//! Estimates an upper bound of the work and memory that a CEL expression needs for one event. The
+//! interpreter has no limits of its own, so an expression that is too expensive must be refused
+//! before it runs.
 
 use callboard_util::work::WorkBudget;
 use cel::IdedExpr;
@@ -87,11 +89,13 @@ impl<'a> CostEstimate<'a> {
         }
 
         match &node.expr {
+            // `select.test` marks `has(a.b)`, whose result is a boolean.
             Expr::Select(select) if select.test && self.resolve_path(&select.operand).is_some() => {
                 ValueExtent::SMALL
             }
             Expr::Select(select) => self.visit(&select.operand),
-            // The result that a loop has gathered so far is not copied, so it counts as nothing.
+            // A name that is not found is a type or a loop's accumulator. The accumulator is not
+            // copied, so it counts as nothing.
             Expr::Ident(name) => {
                 let found = self
                     .variables
@@ -131,9 +135,12 @@ impl<'a> CostEstimate<'a> {
             }
             Expr::Select(select) => {
                 self.add_work(STEP * (1 + self.variables.len() as u64) + select.field.len() as u64);
-                self.resolve_path(&select.operand)
-                    .filter(|_| !select.test)
-                    .map(|object| &object[&select.field])
+                let object = self.resolve_path(&select.operand)?;
+                if select.test {
+                    None
+                } else {
+                    Some(&object[&select.field])
+                }
             }
             Expr::Call(call) if call.func_name == operators::INDEX => {
                 let [

@@ -1,5 +1,5 @@
 //! The variables, types and functions that a CEL expression may name, and the check of its syntax
-//! tree against them.
+//! tree against them. Only functions whose cost the module `cost` can estimate are allowed.
 
 use std::collections::BTreeSet;
 
@@ -42,8 +42,8 @@ pub(super) const LARGE_FUNCTIONS: [&str; 6] = [
     operators::INDEX,
 ];
 
-/// Refuses unknown names, and collects the `fields` of the envelope that are used. `variables` are
-/// those of the loops around the node.
+/// Refuses unknown names, and collects the `fields` of the envelope that are used. `fields` becomes
+/// `None` if the envelope is used as a whole. `variables` are those of the loops around the node.
 pub(super) fn check_names(
     node: &IdedExpr,
     variables: &[&str],
@@ -91,7 +91,7 @@ pub(super) fn check_names(
 
 fn check_call(call: &CallExpr) -> Result<(), String> {
     let name = call.func_name.as_str();
-    // The library reads `.name` as `name`.
+    // The library reads `.name` as `name`, so a dot must not make a function pass as an operator.
     let is_operator = !name
         .chars()
         .all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '_' | '.'));

@@ -1,5 +1,5 @@
 //! One HTTP/1.1 connection: sends a request on it, and tells whether the server may have seen a
-//! request that failed.
+//! request that failed. Only a request that the server has certainly not seen is safe to retry.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ const RESET_WINDOW: Duration = Duration::from_secs(2);
 /// allowed, which may have changed while it waited for a connection.
 pub type WriteGate<'a> = &'a (dyn Fn() -> bool + Send + Sync);
 
-/// A gate that is always open.
+/// A gate that allows every request.
 pub const ALWAYS_OPEN: WriteGate<'static> = &|| true;
 
 /// Why an exchange failed.
@@ -44,10 +44,10 @@ pub enum SendError {
     /// The connection ended before a byte of the request was written.
     #[error("{0}")]
     NotSent(String),
-    /// All connections to the server are in use. This says nothing about the server.
+    /// All connections to the server are in use. This says nothing about the server's health.
     #[error("{0}")]
     Busy(String),
-    /// The gate was closed. Nothing was written.
+    /// The `WriteGate` has refused the request. Nothing was written.
     #[error("the request is not allowed any more")]
     Forbidden,
     /// At least one byte was written, and no complete head came back.
@@ -126,10 +126,10 @@ impl ExchangeStart {
 
     /// Whether the connection has ended like one whose request the server has not read.
     ///
-    /// The kernel resets a connection that is closed with unread data, and ends any other one in
-    /// order, also after a crash. A server has read all of a small request or nothing, so it has
-    /// not begun with this one. The exception is a server that aborts a request on purpose. So the
-    /// caller also checks that the server has closed its port.
+    /// The kernel resets a connection that is closed with unread data, and closes any other one
+    /// gracefully, even after a crash. A server has read all of a small request or nothing, so it
+    /// has not begun with this one. The exception is a server that aborts a request on purpose. So
+    /// the caller also checks that the server has closed its port.
     pub(super) fn looks_unread(&self, meter: &ByteMeter) -> bool {
         let is_one_read = self.is_one_write && meter.written() - self.written <= SINGLE_READ_BYTES;
         let is_prompt = clock::monotonic().saturating_since(self.started_at) <= RESET_WINDOW;
@@ -158,7 +158,8 @@ pub(super) fn exchange(
         ..
     } = connection;
     // If the server has closed the idle connection, this poll notices it before anything is
-    // written. With the waker of the task, the request would wake that task, which runs already.
+    // written. It uses a no-op waker, or queueing the request would needlessly wake this running
+    // task.
     meter.set_eof_check(!*is_warm);
     let closed = driver.drive(&mut Context::from_waker(Waker::noop()));
     meter.set_eof_check(false);
@@ -180,7 +181,8 @@ pub(super) fn exchange(
     };
 
     async move {
-        // Without a waker, it must not wait because the task has used up its budget.
+        // `response` is polled with a no-op waker, so tokio's cooperative budget must not make it
+        // yield: nothing would wake it again.
         let mut response = std::pin::pin!(tokio::task::unconstrained(response?));
         let outcome = std::future::poll_fn(|cx| {
             let ended = driver.drive(cx);

@@ -1,4 +1,6 @@
 //! Selects the reminders or jobs that an operator's request is about.
+//!
+//! Jobs are stored as reminders of a reserved actor type for each app, so one filter serves both.
 
 use std::collections::BTreeSet;
 
@@ -28,14 +30,14 @@ impl ScheduleFilter {
     /// Selects the jobs of an app, if the request names one.
     pub(super) fn with_app(mut self, app: Option<String>) -> Self {
         self.actor_type = app.as_deref().map(job::actor_type_for).or(self.actor_type);
-        // The id of a job is its name.
-        if self.id.is_none()
-            && self
-                .actor_type
-                .as_deref()
-                .and_then(job::parse_app_id)
-                .is_some()
-        {
+
+        // The actor id of a job is its name.
+        let selects_jobs = self
+            .actor_type
+            .as_deref()
+            .and_then(job::parse_app_id)
+            .is_some();
+        if selects_jobs && self.id.is_none() {
             self.id = self.name.clone();
         }
         self
@@ -43,8 +45,8 @@ impl ScheduleFilter {
 
     /// Validates the filter for a request that fires or deletes.
     ///
-    /// A missing parameter means "all". So a change refuses each parameter that it would ignore,
-    /// because the caller meant fewer reminders.
+    /// A missing parameter means "all". Ignoring a parameter would therefore affect more reminders
+    /// than the caller meant, so it is refused instead.
     fn for_change(self, app: Option<String>) -> Result<Self, ApiError> {
         if self.actor_type.is_some() && app.is_some() {
             return Err(ApiError::bad_request("give type or app, not both"));
@@ -120,6 +122,7 @@ impl ScheduleFilter {
         })
     }
 
+    /// Returns the filter for a scan. `namespace` applies only if the request has named none.
     pub(super) fn rows<'b>(&'b self, namespace: &'b str) -> ActorRows<'b> {
         let namespace = self.namespace.as_deref().unwrap_or(namespace);
         ActorRows {
@@ -134,7 +137,8 @@ impl ScheduleFilter {
             && self.name.as_deref().is_none_or(|only| only == name)
     }
 
-    /// Reads one page of the reminders of a change, ordered by actor and name.
+    /// Reads one page of the selected reminders, ordered by actor and name. The namespace must have
+    /// been resolved by `in_one_namespace`.
     pub(super) async fn page(
         &self,
         admin: &ActorAdmin,
@@ -171,7 +175,8 @@ pub(super) async fn find_reminders(
     filter: &impl RowFilter,
     limit: usize,
 ) -> Result<FilteredRows<ReminderRow>, ApiError> {
-    let position = |row: &ReminderRow| -> ScanPosition { (row.0.clone(), row.1.clone()) };
+    let position =
+        |(actor, name, _): &ReminderRow| -> ScanPosition { (actor.clone(), name.clone()) };
     let read = |after, limit| admin.actors.scan_reminders(Some(after), limit);
     walk(
         filter,

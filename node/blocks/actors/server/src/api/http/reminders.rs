@@ -23,6 +23,7 @@ pub async fn delete(
 ) -> Result<Response<Body>, ApiError> {
     let source = write_source(&request);
     let body = read_body(api, request).await?;
+    // The body is not used, but one that is not JSON is refused.
     if !body.is_empty() {
         serde_json::from_slice::<&RawValue>(&body).map_err(ApiError::malformed)?;
     }
@@ -45,6 +46,7 @@ pub async fn list(api: &ActorApi, actor: &ActorKey) -> Result<Response<Body>, Ap
         out.push_str("{\"name\":");
         out.push_str(&serde_json::Value::from(name.as_str()).to_string());
         out.push(',');
+        // Continue the object with the members of the view, up to its closing brace.
         out.push_str(view.strip_prefix('{').unwrap_or(&view));
     }
     out.push_str("]}");

@@ -1,4 +1,6 @@
-//! Calls of an actor's methods.
+//! Calls of an actor's methods, for HTTP, gRPC and the ingress: turns a call into an `ActorTurn`,
+//! sends it through the router under the user's resiliency policies, and converts failures into
+//! Dapr's errors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,7 +89,8 @@ pub async fn invoke(
         .and_then(|chain| chain.to_str().ok())
         .filter(|chain| !chain.is_empty());
 
-    // A little earlier than the caller's own limit, so that the caller gets the reason.
+    // Give up at nine tenths of the caller's own limit, so that the caller learns the reason
+    // instead of timing out.
     let deadline = timeout.map(|timeout| clock::monotonic().saturating_add(timeout / 10 * 9));
     let is_known = || api.actors.knows_type(actor);
     let call_stats = api
@@ -124,9 +127,13 @@ pub async fn invoke(
 
 /// Removes the headers that the app must not get, and adds those that identify the caller.
 fn prepare_headers(headers: &mut HeaderMap, caller: &str, namespace: &str) {
+    // The ingress sets this header to keep a call from the methods that receive events. It passes
+    // the filter only for that caller.
     let closed = headers.remove_rare(&internal_headers::EVENT_METHODS_DENIED);
     header_filter::filter_request(headers);
-    if let Some(mark) = closed.filter(|_| caller == INGRESS_APP) {
+    if caller == INGRESS_APP
+        && let Some(mark) = closed
+    {
         headers.insert(internal_headers::EVENT_METHODS_DENIED, mark);
     }
     headers.remove(CONTENT_LENGTH);
@@ -220,8 +227,10 @@ impl executor::RepeatableCall for GuardedCall<'_> {
         if has_timed_out {
             self.executor.record_timeout();
             // The turn still runs. A retry with the same reentrancy id would enter it instead of
-            // waiting for its end.
-            if let (Err(failure), Some(_)) = (&mut response, &self.turn.chain) {
+            // waiting for its end, so the call counts as refused and is not retried.
+            if let Err(failure) = &mut response
+                && self.turn.chain.is_some()
+            {
                 failure.outcome = AttemptOutcome::Refused;
             }
         }
@@ -229,9 +238,10 @@ impl executor::RepeatableCall for GuardedCall<'_> {
     }
 
     fn outcome(response: &Self::Response) -> AttemptOutcome {
-        response
-            .as_ref()
-            .map_or_else(|failure| failure.outcome, |_| AttemptOutcome::Succeeded)
+        match response {
+            Ok(_) => AttemptOutcome::Succeeded,
+            Err(failure) => failure.outcome,
+        }
     }
 
     fn refused(&self, reason: BreakerRefusal) -> Self::Response {
@@ -279,14 +289,12 @@ fn check_app_response(
     mut response: Response<Bytes>,
 ) -> Result<Response<Bytes>, CallFailure> {
     let outcome = AttemptOutcome::Failed(FailureKind::Http(response.status().as_u16()));
+    let cancels_reminder = response
+        .headers()
+        .get_rare(&REMINDER_CANCEL)
+        .is_some_and(is_truthy);
     let reason = match response.status() {
-        status
-            if status.is_success()
-                && !response
-                    .headers()
-                    .get_rare(&REMINDER_CANCEL)
-                    .is_some_and(is_truthy) =>
-        {
+        status if status.is_success() && !cancels_reminder => {
             header_filter::filter_response(response.headers_mut());
             return Ok(response);
         }

@@ -127,8 +127,8 @@ pub async fn delete_for_type(
 ) -> Result<(), ApiError> {
     check_type_hosted(api, actor_type).await?;
 
-    // Continue after the last page: the scan still shows a reminder whose deletion is held until
-    // the end of a turn.
+    // Continue after the last page instead of starting over, which might never end: the scan still
+    // shows a reminder whose deletion is buffered until the end of a turn.
     let mut after = None;
     loop {
         let found = scan_type(&api.actors, actor_type, after, PAGE_SIZE).await;
@@ -205,7 +205,7 @@ pub async fn scan_type(
         max_visited: usize::MAX,
     };
 
-    let position = |row: &ReminderRow| (row.0.clone(), row.1.clone());
+    let position = |(actor, name, _): &ReminderRow| (actor.clone(), name.clone());
     let read = |after, page| actors.scan_reminders(Some(after), page);
     walk(&filter, after, bounds, position, read).await
 }

@@ -1,4 +1,4 @@
-//! The operations on an actor's state.
+//! The operations of the actors API on an actor's state, shared by HTTP and gRPC.
 
 use std::fmt::Display;
 
@@ -11,7 +11,8 @@ use crate::api::context::ActorApi;
 use crate::{Error, WriteSource};
 
 /// Commits a transaction for an actor that is active in this node's app. `ops` is an error if the
-/// request was malformed; as in Dapr, the error for an actor that is not active comes before that.
+/// request was malformed; as in Dapr, the error for an actor that is not active takes precedence
+/// over that.
 pub async fn save<E: Display>(
     api: &ActorApi,
     actor: &ActorKey,
@@ -32,7 +33,7 @@ pub async fn save<E: Display>(
     }
 }
 
-/// Returns the value under `key`, or `None` if there is none.
+/// Returns the value under `key`, or `None` if there is none or it is empty.
 pub async fn get(
     api: &ActorApi,
     actor: &ActorKey,

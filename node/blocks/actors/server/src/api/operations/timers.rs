@@ -34,7 +34,8 @@ pub async fn put(
         .map_err(|error| errors::PUT_TIMER.error(error))
 }
 
-/// Deletes a timer. A turn that was cut off may not delete the timer of a later one.
+/// Deletes a timer. Refuses a handler whose turn the node has stopped waiting for, because it could
+/// delete the timer of a later turn.
 pub fn delete(
     api: &ActorApi,
     actor: &ActorKey,

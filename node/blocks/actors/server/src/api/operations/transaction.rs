@@ -1,4 +1,5 @@
-//! Parses the JSON body of a state transaction. Pure code.
+//! Parses the JSON body of an actor state transaction: an array of *rows*, each an `upsert` or a
+//! `delete` of one key.
 
 use std::time::Duration;
 
@@ -65,7 +66,7 @@ struct TransactionRow {
 ///
 /// # Errors
 ///
-/// The first malformed row. If there is none, the first row with another error.
+/// The first malformed row. If there is none, the first row with any other error.
 pub fn parse_operations(body: &[u8], now: Timestamp) -> Result<Vec<ActorOp>, Error> {
     let rows: Vec<&RawValue> = serde_json::from_slice(body)?;
 
@@ -83,8 +84,12 @@ pub fn parse_operations(body: &[u8], now: Timestamp) -> Result<Vec<ActorOp>, Err
         }
     }
 
+    if let Some(error) = first_error {
+        return Err(error);
+    }
+
     conditions.append(&mut ops);
-    first_error.map_or(Ok(conditions), Err)
+    Ok(conditions)
 }
 
 fn parse_row(row: &RawValue, now: Timestamp) -> Result<TransactionRow, Error> {

@@ -1,4 +1,7 @@
 //! Builds the app's callback for a reminder or a job, and classifies the response.
+//!
+//! An *occurrence* is one due time of a schedule, and a *firing* is its delivery. A `FiringStep`
+//! names the occurrence, and says how many missed ones were left out before it.
 
 use bytes::Bytes;
 use callboard_actors_core::missed::FiringStep;
@@ -59,6 +62,7 @@ pub(crate) fn job_headers(step: FiringStep) -> HeaderMap {
     step_headers(step, [JOB_OCCURRENCE, JOB_DUE, JOB_MISSED])
 }
 
+/// Converts a host's error for a job. The refusals that concern only actors count as not sent.
 pub(crate) fn job_error(error: HostError) -> Error {
     match error {
         HostError::App(error) => Error::App(error),

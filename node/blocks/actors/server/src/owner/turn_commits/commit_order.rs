@@ -1,4 +1,7 @@
-//! Keeps the commits of a gate in order: begins the next one, and waits for earlier ones.
+//! Keeps the commits of an output gate in order: begins the next one, and waits for earlier ones.
+//!
+//! The gate *holds* an activation's uncommitted writes: those of the running turn, and batches of
+//! ended turns, which commit one at a time.
 
 use callboard_actors_core::handlers::WriteOrigin;
 use callboard_actors_core::output_gate::{CommitFate, CommitNumber};
@@ -12,10 +15,10 @@ use crate::owner::writes::{COMMIT_TIMEOUT, StateWrite};
 use crate::protocol::WriteAuthor;
 use crate::protocol::owner_error::Error;
 
-/// Prepares a change of a reminder that commits by itself. A held change of the same reminder was
-/// acknowledged earlier, so it must not commit later: those of ended turns commit first, and the
-/// running turn gives its change up. The caller proposes `ops` at once, because nothing puts that
-/// change back.
+/// Prepares a change of a reminder that comes from outside the turn, and so bypasses the gate. A
+/// held change of the same reminder was acknowledged earlier, so it must not commit later: those of
+/// ended turns commit first, and the running turn gives its change up. The caller proposes `ops` at
+/// once, because nothing puts that change back.
 pub(super) async fn supersede_held(
     gate: &ActivationGate,
     ops: &mut [ActorOp],
@@ -34,17 +37,16 @@ pub(super) async fn supersede_held(
     {
         let mut held = gate.held();
         if held.is_settled() {
-            if let (
-                Some(earlier),
-                ActorOp::PutReminder {
+            if let Some(earlier) = held.get(&row)
+                && let ActorOp::PutReminder {
                     name, overwrite, ..
-                },
-            ) = (held.get(&row), op)
+                } = op
             {
                 if !*overwrite && matches!(earlier.op, ActorOp::PutReminder { .. }) {
                     return Err(CommandRejection::ReminderExists { name: name.clone() }.into());
                 }
-                // The log never sees a held deletion.
+                // A held deletion is withdrawn below and never reaches the log, so the stored
+                // reminder must be overwritten.
                 *overwrite = true;
             }
             held.withdraw(&row);

@@ -1,5 +1,8 @@
-//! A running turn whose writes are held. Its end decides whether they commit, and releases its
-//! response.
+//! A running turn whose writes are *held*: buffered in the output gate of its activation. Its end
+//! decides whether they commit, and releases its response.
+//!
+//! If the turn handles a pub/sub event or has an idempotency key, the record of that commits with
+//! the writes, so that a repetition does not run again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +44,7 @@ pub(in crate::owner) struct GatedTurn {
     /// Whether the turn opens its activation. See
     /// [`TurnStart::opens`](callboard_actors_core::mailbox::TurnStart::opens).
     pub(super) opens: bool,
-    /// When the caller's timeout ends, and how long it is.
+    /// When the caller's timeout expires, and how long it is.
     pub(super) response_deadline: Option<(Instant, Duration)>,
     pub(super) event: HandledEvent,
     pub(super) keyed: Option<KeyedCall>,
@@ -70,7 +73,8 @@ impl GatedTurn {
         }
 
         // After a failed event or call with a key, an SDK may keep changes in memory that it has
-        // not saved. The next attempt would save them together with its own.
+        // not saved. The next attempt would save them together with its own, so the activation has
+        // to end even if the turn has written nothing.
         let is_deduplicated =
             !dedup_ops.is_empty() || matches!(self.keyed, Some(KeyedCall::First(_)));
         let held_writes = match (&result, end) {
@@ -92,7 +96,8 @@ impl GatedTurn {
             after_turn: None,
         };
 
-        // A refusal waits like a response: it may say that the first attempt has taken effect.
+        // The refusal of a key waits for earlier commits like a stored response: it may say that
+        // the first attempt has taken effect.
         match self.keyed.take() {
             Some(KeyedCall::Resolved(stored)) if result.is_ok() => (*stored, outcome),
             Some(KeyedCall::Resolved(_) | KeyedCall::First(_)) | None => (result, outcome),
@@ -126,7 +131,8 @@ impl GatedTurn {
 
         commits.commit_waiting(&gate);
         if self.opens && outcome.end == TurnEnd::NotDispatched {
-            // The activation ends without a deactivation.
+            // The activation has never reached the app, so no deactivation follows that would
+            // retire its gate.
             commits.scheduler.gates.retire(&gate.actor).await;
         }
         started.finish(outcome.end);

@@ -1,4 +1,5 @@
-//! Converts the seal that a host gets, its report in response, and the actor types that it hosts.
+//! Converts the messages of a host to and from protobuf: the *seal*, by which a new owner makes it
+//! refuse older epochs; its report in response; and the actor types that it hosts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -133,10 +134,9 @@ pub fn encode_hosted(hosted: &HostedTypes) -> wire::Hosted {
 
 /// Decodes the actor types of another node's app. A stack depth of 0 becomes 1.
 pub fn decode_hosted(hosted: wire::Hosted) -> HostedTypes {
-    HostedTypes::new(
-        hosted.types.into_iter().map(decode_type).collect(),
-        Vec::new(),
-    )
+    let types = hosted.types.into_iter().map(decode_type).collect();
+    let warnings = Vec::new();
+    HostedTypes::new(types, warnings)
 }
 
 pub(in crate::protocol) fn encode_type(name: &str, config: &ActorTypeConfig) -> wire::HostedType {

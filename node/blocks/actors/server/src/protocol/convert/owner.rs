@@ -1,4 +1,5 @@
-//! Converts the requests to an actor's owner, and its responses.
+//! Converts the requests to an actor's owner, and its responses, to and from the protobuf messages
+//! in which a router forwards them to another node.
 
 use std::sync::Arc;
 
@@ -103,6 +104,8 @@ pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::A
         ActorRequest::Delete { begins_by } => WireRequest::Delete(wire::Delete {
             timeout_ms: encode_deadline(*begins_by),
         }),
+        // An edit and an import get their time from the owner, so the one in the command is a
+        // placeholder.
         ActorRequest::Edit { ops, begins_by } => WireRequest::Edit(wire::Edit {
             timeout_ms: encode_deadline(*begins_by),
             command: encode_ops(actor, Timestamp::from_secs(0), ops),
@@ -195,7 +198,7 @@ pub(in crate::protocol) fn decode_ops(
 /// # Errors
 ///
 /// A required field is missing, a URI or header is not valid in HTTP, or the command is corrupt or
-/// names another actor.
+/// names a different actor.
 pub fn decode_actor_request(
     cluster: ClusterId,
     message: wire::ActorRequest,
@@ -243,7 +246,7 @@ pub fn decode_actor_request(
                 modulus: call.modulus,
             },
             body: call.body,
-            // Only the node that has sent the request repeats it.
+            // Only the node that has sent the request repeats it, so the flag is not used here.
             is_idempotent: false,
         })),
     };

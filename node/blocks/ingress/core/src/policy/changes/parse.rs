@@ -1,4 +1,5 @@
-//! Reads changes of a message when a proxy is deployed.
+//! Compiles the elements `Copy`, `Remove`, `Add`, `Set` and `AssignVariable` of an Apigee policy,
+//! when its proxy is deployed.
 
 use http::header::HeaderName;
 
@@ -184,11 +185,9 @@ pub fn parse_written_parts(
                 continue;
             }
             "Payload" => {
-                types.extend(
-                    child
-                        .attribute("contentType")
-                        .map(|text| compiler.template(text)),
-                );
+                if let Some(text) = child.attribute("contentType") {
+                    types.push(compiler.template(text));
+                }
                 if child.trimmed_text().is_empty() {
                     continue;
                 }
@@ -240,6 +239,7 @@ pub fn parse_assignment(
         return None;
     };
     let variable = compiler.output(name);
+    // A URL that the bundle itself spells out is trusted, unlike one that a client may choose.
     if name.ends_with("target.url") {
         let texts = ["Value", "Template"]
             .into_iter()

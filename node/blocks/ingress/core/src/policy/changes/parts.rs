@@ -1,4 +1,5 @@
-//! Copies, removes and writes single parts of a message.
+//! Copies, removes and writes single parts of an HTTP message, for the elements `Copy`, `Remove`,
+//! `Add` and `Set` of Apigee's policies.
 
 use http::StatusCode;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue};
@@ -77,12 +78,12 @@ pub fn copy_part(from: &HttpMessage, to: &mut HttpMessage, part: &ChangedPart) {
                 pairs::values(from.form().unwrap_or_default(), name).collect(),
                 *nth,
             );
-            // In one change, because each change copies the form.
+            // All values are added in one change, because each change copies the form.
             if !values.is_empty() {
                 to.change_form(|form| {
-                    values
-                        .iter()
-                        .for_each(|value| pairs::add(form, name, value))
+                    for value in &values {
+                        pairs::add(form, name, value);
+                    }
                 });
             }
         }

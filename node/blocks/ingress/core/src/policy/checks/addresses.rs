@@ -134,7 +134,8 @@ impl AddressRules {
         let mut addresses: Vec<String> = request
             .map(|request| request.header_values(&header).collect())
             .unwrap_or_default();
-        // If others are before it, the peer is a trusted proxy, and not the client.
+        // The ingress has appended its peer. If other addresses precede it, the peer is a trusted
+        // proxy, and not the client.
         if addresses.last() == Some(peer) {
             addresses.pop();
         }
@@ -155,11 +156,11 @@ impl AddressRules {
         for (rule, is_allowed) in &self.rules {
             let subnet = match rule {
                 RuleNetwork::Fixed(fixed) => Some(*fixed),
-                RuleNetwork::Variable(template) => template
-                    .render(state, false)
-                    .ok()
-                    .as_deref()
-                    .and_then(parse_network),
+                RuleNetwork::Variable(template) => {
+                    let ignores_unresolved = false;
+                    let rendered = template.render(state, ignores_unresolved).ok();
+                    rendered.as_deref().and_then(parse_network)
+                }
             };
             if subnet.ok_or_else(invalid_variable)?.contains(&address) {
                 return Ok(*is_allowed);

@@ -390,8 +390,12 @@ impl AdditionalClaims {
             } else {
                 kind.parse_value(&text)
             };
-            let value = value.or_else(|| text.is_empty().then_some(Value::Null));
-            fields.insert(name.clone(), value.ok_or_else(|| step.invalid_claim(name))?);
+            let value = match value {
+                Some(value) => value,
+                None if text.is_empty() => Value::Null,
+                None => return Err(step.invalid_claim(name)),
+            };
+            fields.insert(name.clone(), value);
         }
         Ok(fields)
     }

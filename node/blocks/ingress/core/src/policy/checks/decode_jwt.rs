@@ -11,7 +11,7 @@ use crate::fault::FlowFault;
 use crate::message::authorization::strip_scheme;
 use crate::variable::{FlowState, FlowValue, VariableId};
 
-/// Registered claims and headers, and the vendor's names for their variables.
+/// Registered claims and headers, and Apigee's names for their variables.
 const TEXT_CLAIMS: [(&str, &str); 3] = [("sub", "subject"), ("iss", "issuer"), ("aud", "audience")];
 pub(super) const TIME_CLAIMS: [(&str, &str); 3] =
     [("exp", "expiry"), ("iat", "issuedat"), ("nbf", "notbefore")];
@@ -98,9 +98,10 @@ impl DecodeJwt {
                 set(&format!("decoded.{part}.{name}"), value);
             }
             for (name, alias) in aliases {
-                let value = match TIME_CLAIMS.contains(&(*name, *alias)) {
-                    true => time_claim(fields, name).map(FlowValue::Integer),
-                    false => fields.get(*name).and_then(flow_value),
+                let value = if TIME_CLAIMS.contains(&(*name, *alias)) {
+                    time_claim(fields, name).map(FlowValue::Integer)
+                } else {
+                    fields.get(*name).and_then(flow_value)
                 };
                 if let Some(value) = value {
                     set(&format!("{part}.{alias}"), value);
@@ -135,6 +136,7 @@ impl DecodeJwt {
                 .into(),
         );
         let Some(expires_at) = expires_at else { return };
+
         let remaining = expires_at.saturating_sub(now);
         let sign = if remaining < 0 { "-" } else { "" };
         let millis = remaining.unsigned_abs();

@@ -1,4 +1,5 @@
-//! The elements that several checks have: their values, secrets, source messages and encodings.
+//! Parses the XML elements that several checking policies (JWT, HMAC, threat protection, OpenAPI)
+//! share: values, limits, secrets, source messages and encodings.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
@@ -11,7 +12,7 @@ use crate::policy::TextOrRef;
 use crate::variable::state::HeldKind;
 use crate::variable::{FlowState, VariableId};
 
-/// Elements that editors write, and that have no effect at the vendor either.
+/// Elements that editors write, and that have no effect in Apigee either.
 const WITHOUT_EFFECT: [&str; 5] = [
     "DisplayName",
     "Description",
@@ -20,8 +21,11 @@ const WITHOUT_EFFECT: [&str; 5] = [
     "CustomClaims",
 ];
 
-/// Refuses the children that have content and are not read. The names in a list have spaces between
-/// them. Only the first child with a name of `single_names` is read.
+/// Reports each non-empty child that the policy would not read, so that a check is never skipped
+/// silently.
+///
+/// Both lists are names separated by spaces. Of the children with a name in `single_names`, only
+/// the first is read.
 pub(super) fn refuse_unknown_children(
     element: &XmlElement,
     single_names: &str,
@@ -78,6 +82,7 @@ pub(super) fn parse_limit(
         .unwrap_or(usize::MAX)
 }
 
+/// Returns the variable name in the attribute `ref`, unless it is missing or empty.
 pub(super) fn reference(element: &XmlElement) -> Option<&str> {
     element.attribute("ref").filter(|name| !name.is_empty())
 }

@@ -1,4 +1,5 @@
-//! `GenerateJWT`: makes a signed token.
+//! The `GenerateJWT` policy: builds a JSON Web Token from the configured claims, signs it, and
+//! stores it in a flow variable.
 
 use callboard_jwt::TokenFields;
 use chrono::{DateTime, NaiveDateTime};
@@ -17,6 +18,7 @@ use crate::policy::TextOrRef;
 use crate::variable::context::uuid;
 use crate::variable::{FlowState, VariableId};
 
+/// The allowed children of `GenerateJWT`.
 const ELEMENTS: &str = "Type Algorithm SecretKey PrivateKey Subject Issuer Audience Id ExpiresIn \
                         NotBefore AdditionalClaims AdditionalHeaders CriticalHeaders \
                         OutputVariable IgnoreUnresolvedVariables";
@@ -132,10 +134,12 @@ impl GenerateJwt {
         let not_before = not_before
             .map(|text| parse_time(&text, now).ok_or(JwtError::InvalidConfiguration))
             .transpose();
-        let id = self
-            .read_setting(self.id.as_ref(), state)?
-            .or_else(|| self.id.as_ref().map(|_| uuid(&*state.clock)));
+        let mut id = self.read_setting(self.id.as_ref(), state)?;
+        if id.is_none() && self.id.is_some() {
+            id = Some(uuid(&*state.clock));
+        }
 
+        // The registered claims of RFC 7519. They replace additional claims of the same name.
         let registered = [
             (
                 "sub",
@@ -188,8 +192,8 @@ impl GenerateJwt {
     }
 }
 
-/// Reads a time after `now`, or a date in one of the vendor's forms. Times are in milliseconds
-/// since 1970.
+/// Parses a date in one of Apigee's formats, or a duration that counts from `now`. `now` and the
+/// result are in milliseconds since 1970.
 fn parse_time(text: &str, now: i64) -> Option<i64> {
     let text = text.trim();
     let with_zone = DateTime::parse_from_str(text, "%Y-%m-%dT%H:%M:%S%.f%z")

@@ -1,5 +1,5 @@
-//! `JSONThreatProtection`: limits the structure of a JSON body. The body is read once, and no tree
-//! is built.
+//! The `JSONThreatProtection` policy: limits the depth, counts and lengths in a JSON body, so that
+//! a hostile body cannot exhaust a server's parser. The body is read once, and no tree is built.
 
 use std::cell::Cell;
 use std::fmt;
@@ -13,6 +13,7 @@ use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
 use crate::variable::{FlowState, VariableId};
 
+/// The part of a fault's code after `steps.`.
 const KIND: &str = "jsonthreatprotection";
 const ELEMENTS: &str = "Source ArrayElementCount ContainerDepth ObjectEntryCount \
                         ObjectEntryNameLength StringValueLength";
@@ -45,11 +46,11 @@ impl JsonLimits {
         }
     }
 
-    /// Checks the body against the limits. As at the vendor, a body of a different content type
+    /// Checks the body against the limits. As in Apigee, a body of a different content type
     /// passes.
     pub fn run(&self, step: &str, state: &FlowState) -> Result<(), FlowFault> {
         let message = source_message(self.source, KIND, step, state)?;
-        // If the message has several types, a server may take any of them.
+        // A server may use any of several content types, so one JSON type is enough.
         let is_json = message
             .header_values(&CONTENT_TYPE)
             .any(|content_type| content_type.to_ascii_lowercase().contains("json"));
@@ -82,14 +83,15 @@ impl JsonLimits {
     }
 }
 
-/// Reads one value, or the name of an entry.
+/// A serde visitor that checks one value, or the name of an entry, against the limits.
 #[derive(Clone, Copy)]
 struct LimitedJson<'a> {
     limits: &'a JsonLimits,
-    /// How many arrays and objects are around it.
+    /// How many arrays and objects enclose the value.
     depth: usize,
     /// The length limit that applies if the value is a string.
     length: JsonLimit,
+    /// Receives the name of the exceeded limit, which tells that failure from a syntax error.
     exceeded: &'a Cell<Option<&'static str>>,
 }
 
@@ -102,7 +104,7 @@ impl LimitedJson<'_> {
         Err(E::custom(limit_name))
     }
 
-    /// The reader for the values in an array or an object.
+    /// Checks the depth limit, and returns the visitor for the values in an array or an object.
     fn descend<E: de::Error>(self) -> Result<Self, E> {
         self.check::<E>(self.depth + 1, self.limits.depth)?;
         Ok(Self {
@@ -163,14 +165,13 @@ impl<'de> Visitor<'de> for LimitedJson<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
         let inner = self.descend::<A::Error>()?;
+        let name_visitor = Self {
+            length: self.limits.name_length,
+            ..inner
+        };
+
         let mut count = 0;
-        while entries
-            .next_key_seed(Self {
-                length: self.limits.name_length,
-                ..inner
-            })?
-            .is_some()
-        {
+        while entries.next_key_seed(name_visitor)?.is_some() {
             count += 1;
             self.check::<A::Error>(count, self.limits.entries)?;
             entries.next_value_seed(inner)?;

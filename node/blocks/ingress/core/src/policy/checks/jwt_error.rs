@@ -2,7 +2,7 @@
 
 use callboard_jwt::TokenError;
 
-/// Why a token is not made or not accepted. The name of a variant is the vendor's name of the
+/// Why a token is not made or not accepted. The name of a variant is Apigee's name for the
 /// fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum JwtError {

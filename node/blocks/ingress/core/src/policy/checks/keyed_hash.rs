@@ -1,4 +1,5 @@
-//! `HMAC`: computes the keyed hash of a text (RFC 2104), and compares it with an expected one.
+//! The `HMAC` policy: computes the keyed hash of a text (RFC 2104) and stores it in a flow
+//! variable. If the policy has a `<VerificationValue>`, a hash that differs from it is a fault.
 
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
@@ -19,15 +20,19 @@ const ELEMENTS: &str =
 #[derive(Debug, Clone)]
 pub struct HmacPolicy {
     hash: HashKind,
-    key: (VariableId, ByteEncoding),
+    key_variable: VariableId,
+    key_encoding: ByteEncoding,
     message: MessageTemplate,
     /// A variable that holds a template that replaces `message`.
     template_variable: Option<VariableId>,
     expected: Option<(TextOrRef, ByteEncoding)>,
-    output: (VariableId, ByteEncoding),
+    output_variable: VariableId,
+    output_encoding: ByteEncoding,
     ignores_unresolved: bool,
-    /// The variables `hmac.<policy>.message` and `hmac.<policy>.outputencoding`.
-    info_variables: [VariableId; 2],
+    /// The variable `hmac.<policy>.message`.
+    message_variable: VariableId,
+    /// The variable `hmac.<policy>.outputencoding`.
+    encoding_variable: VariableId,
 }
 
 impl HmacPolicy {
@@ -56,8 +61,9 @@ impl HmacPolicy {
             return None;
         };
 
-        // A client writes the parts of a message, so they are never read as templates. White space
-        // counts.
+        // The value of a `ref` is normally a template itself. But a client controls the parts of an
+        // HTTP message, so such a part is hashed as it is. The element's text is not trimmed,
+        // because its white space is hashed too.
         let (template, template_variable) = match reference(message) {
             Some(name) if MessagePart::split(name).is_some() => {
                 (compiler.template(&format!("{{{name}}}")), None)
@@ -88,17 +94,16 @@ impl HmacPolicy {
 
         Some(Self {
             hash,
-            key: (
-                secret_variable(key, compiler)?,
-                ByteEncoding::from_attribute(key, ByteEncoding::Utf8, compiler),
-            ),
+            key_variable: secret_variable(key, compiler)?,
+            key_encoding: ByteEncoding::from_attribute(key, ByteEncoding::Utf8, compiler),
             message: template,
             template_variable,
             expected,
-            output: (output, output_encoding.unwrap_or(ByteEncoding::Base64)),
+            output_variable: output,
+            output_encoding: output_encoding.unwrap_or(ByteEncoding::Base64),
             ignores_unresolved: element.child_flag("IgnoreUnresolvedVariables", false),
-            info_variables: ["message", "outputencoding"]
-                .map(|name| compiler.policy_variable("hmac", name)),
+            message_variable: compiler.policy_variable("hmac", "message"),
+            encoding_variable: compiler.policy_variable("hmac", "outputencoding"),
         })
     }
 
@@ -114,12 +119,11 @@ impl HmacPolicy {
             |error: UnresolvedVariable| fault("UnresolvedVariable", &error.to_string());
 
         let secret = state
-            .text(self.key.0)
-            .ok_or_else(|| unresolved(unresolved_variable(self.key.0, state)))?;
+            .text(self.key_variable)
+            .ok_or_else(|| unresolved(unresolved_variable(self.key_variable, state)))?;
         state.mask_in_trace(&secret);
         let key = self
-            .key
-            .1
+            .key_encoding
             .decode(&secret)
             .ok_or_else(|| fault("HmacCalculationFailed", "Invalid secret key"))?;
         if key.is_empty() {
@@ -129,7 +133,7 @@ impl HmacPolicy {
         let message = self.render_message(state).map_err(unresolved)?;
         let mac = self.hash.sign(&key, message.as_bytes());
         let mac = mac.ok_or_else(|| fault("HmacCalculationFailed", "Invalid secret key"))?;
-        state.set(self.info_variables[0], message);
+        state.set(self.message_variable, message);
 
         if let Some((expected, expected_encoding)) = &self.expected {
             let expected = expected.resolve(state).map_err(unresolved)?;
@@ -139,8 +143,8 @@ impl HmacPolicy {
                     "The verification value is empty",
                 ));
             }
-            // Both are hashed again, so the time of the comparison says nothing about the right
-            // value.
+            // Both values are hashed again, so that the timing of the comparison reveals nothing
+            // about the correct value.
             let expected_hash = expected_encoding
                 .decode(&expected)
                 .and_then(|bytes| self.hash.sign(&key, &bytes));
@@ -149,29 +153,30 @@ impl HmacPolicy {
             }
         }
 
-        let (encoding, text) = match self.output.1 {
+        let (encoding, text) = match self.output_encoding {
             ByteEncoding::Hex => ("base16", hex::encode(&mac)),
             ByteEncoding::Base64Url => ("base64url", BASE64_URL_SAFE_NO_PAD.encode(mac)),
             ByteEncoding::Base64 | ByteEncoding::Utf8 => ("base64", BASE64_STANDARD.encode(mac)),
         };
-        state.set(self.info_variables[1], encoding);
-        state.set(self.output.0, text);
+        state.set(self.encoding_variable, encoding);
+        state.set(self.output_variable, text);
         Ok(())
     }
 
+    /// Renders the text to hash. If `template_variable` is unset, `message` is the fallback.
     fn render_message(&self, state: &FlowState) -> Result<String, UnresolvedVariable> {
-        match self.template_variable.map(|variable| {
-            state
-                .text(variable)
-                .ok_or_else(|| unresolved_variable(variable, state))
-        }) {
-            Some(Ok(text)) => MessageTemplate::parse_at_runtime(&text, state)
-                .render(state, self.ignores_unresolved),
-            Some(Err(error)) if self.message.as_plain() == Some("") && !self.ignores_unresolved => {
-                Err(error)
+        if let Some(variable) = self.template_variable {
+            if let Some(text) = state.text(variable) {
+                return MessageTemplate::parse_at_runtime(&text, state)
+                    .render(state, self.ignores_unresolved);
             }
-            Some(Err(_)) | None => self.message.render(state, self.ignores_unresolved),
+
+            let has_fallback = self.message.as_plain() != Some("");
+            if !has_fallback && !self.ignores_unresolved {
+                return Err(unresolved_variable(variable, state));
+            }
         }
+        self.message.render(state, self.ignores_unresolved)
     }
 }
 

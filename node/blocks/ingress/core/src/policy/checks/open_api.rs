@@ -1,7 +1,9 @@
-//! `OASValidation`: checks a request or a response against an OpenAPI 3 document of the bundle.
+//! The `OASValidation` policy: checks a request or a response against an OpenAPI 3 document of the
+//! bundle. This module finds the operation, its parameters and its body; `schema` checks each
+//! value.
 //!
-//! The paths of the document are those after the proxy's base path; its `servers` and `security`
-//! do not count.
+//! The document's paths are relative to the proxy's base path. Its `servers` and `security` are
+//! ignored.
 
 use std::sync::Arc;
 
@@ -22,6 +24,7 @@ use crate::fault::FlowFault;
 use crate::message::{HttpMessage, MessageContent, MessageKind, PathSuffix, pairs};
 use crate::variable::{FlowState, VariableId};
 
+/// The part of a fault's code after `steps.`.
 const KIND: &str = "oasvalidation";
 /// The name prefixes of headers that OpenAPI does not list as parameters, or that HTTP and the
 /// ingress add.
@@ -61,6 +64,7 @@ impl ApiPath {
         })
     }
 
+    /// Returns the name and the percent-decoded value of each parameter in `path`.
     fn parameters(&self, path: &str) -> Vec<(String, String)> {
         let Some(groups) = self.pattern.captures(path) else {
             return Vec::new();
@@ -179,6 +183,7 @@ impl OpenApiCheck {
             .iter()
             .find(|candidate| candidate.pattern.is_match(path));
         if let Some(api_path) = api_path {
+            // Servers differ in how they normalize a path, so each possible reading must match.
             path_readings::evaluate_unambiguous(path, |reading| {
                 api_path.pattern.is_match(reading)
             })?;
@@ -188,6 +193,7 @@ impl OpenApiCheck {
 
         let check = |api_path| {
             self.check_operation(api_path, path, &request.verb, message, &state.budget)?;
+            // A request can override its verb, so it must be valid for each verb a server may use.
             let override_verbs = &request.other_verbs() | &request.verbs_in_form();
             override_verbs.iter().try_for_each(|verb| {
                 self.check_operation(api_path, path, verb, message, &state.budget)
@@ -231,7 +237,7 @@ impl OpenApiCheck {
             return self.check_response(&operation["responses"], message, &check);
         }
 
-        // Those of the operation are first, because they replace those of the path.
+        // The operation's parameters come first, because they override those of the path.
         let listed = items(&operation["parameters"])
             .iter()
             .chain(items(&path_item["parameters"]));
@@ -249,10 +255,12 @@ impl OpenApiCheck {
         }
 
         let body = document.resolve(&operation["requestBody"]);
-        match (has_body(message), body["required"] == true) {
-            (true, _) => self.check_body(&body["content"], message, &check),
-            (false, true) => Err("A request body is required but none found".to_owned()),
-            (false, false) => Ok(()),
+        if has_body(message) {
+            self.check_body(&body["content"], message, &check)
+        } else if body["required"] == true {
+            Err("A request body is required but none found".to_owned())
+        } else {
+            Ok(())
         }
     }
 
@@ -263,11 +271,12 @@ impl OpenApiCheck {
         located: &LocatedParameters,
         check: &SchemaCheck<'_>,
     ) -> Result<(), String> {
-        let (location, values) = (located.0, &located.1);
+        let &(location, ref values) = located;
         let parameter_name = |parameter: &Value| {
-            let name = parameter["name"]
-                .as_str()
-                .filter(|_| parameter["in"] == location)?;
+            if parameter["in"] != location {
+                return None;
+            }
+            let name = parameter["name"].as_str()?;
             Some(if location == "header" {
                 name.to_ascii_lowercase()
             } else {
@@ -287,6 +296,8 @@ impl OpenApiCheck {
         if !self.closed_locations.contains(&location) {
             return Ok(());
         }
+
+        // An API key is declared as a security scheme, not as a parameter.
         let schemes = entries(&self.document.root["components"]["securitySchemes"]);
         declared.extend(schemes.filter_map(|(_, scheme)| parameter_name(scheme)));
         let is_standard = |name: &str| {
@@ -340,8 +351,8 @@ impl OpenApiCheck {
         }
     }
 
-    /// Validates the content type and the body. Only JSON is checked against its schema. So a
-    /// client may not choose a type that the document does not have.
+    /// Validates the content type and the body. Only JSON is checked against its schema, so a type
+    /// that the document does not list is refused: a client could use it to evade the check.
     fn check_body(
         &self,
         content: &Value,
@@ -371,8 +382,8 @@ impl OpenApiCheck {
             format!("{}/*", content_type.split('/').next().unwrap_or_default()),
             "*/*".to_owned(),
         ];
-        let found = media_ranges.iter().find_map(|media_ranges| {
-            entries(content).find(|(media_type, _)| without_parameters(media_type) == *media_ranges)
+        let found = media_ranges.iter().find_map(|range| {
+            entries(content).find(|(media_type, _)| without_parameters(media_type) == *range)
         });
         let (_, media) = found.ok_or_else(|| {
             format!("Content-Type '{content_type}' does not match any allowed types")
@@ -396,7 +407,7 @@ fn read_document(text: &str) -> Result<(ApiDocument, Vec<ApiPath>), String> {
     let mut paths = keys
         .map(|(key, _)| ApiPath::parse(key))
         .collect::<Result<Vec<_>, _>>()?;
-    // `/{name}:run` is before `/{name}`.
+    // The first match wins, so specific paths come first: `/{name}:run` before `/{name}`.
     paths.sort_by_key(|path| (path.names.len(), path.key.ends_with('}')));
     Ok((document, paths))
 }
@@ -429,6 +440,7 @@ fn check_parameter(
         let is_split = !is_exploded || *location != "query";
         vec![array_value(&texts, style, is_split, schema, check)]
     } else if has_type(schema, "object") && *location == "query" && texts.is_empty() {
+        // Each field of the object is a query parameter of its own.
         let mut fields = serde_json::Map::new();
         for (field, field_schema) in entries(&schema["properties"]) {
             let key = if style == "deepObject" {
@@ -441,11 +453,9 @@ fn check_parameter(
                     "The {location} parameter '{key}' is given more than once"
                 ));
             }
-            fields.extend(
-                values_named(values, &key)
-                    .first()
-                    .map(|text| (field.clone(), coerce_value(text, field_schema, check))),
-            );
+            if let Some(text) = values_named(values, &key).first() {
+                fields.insert(field.clone(), coerce_value(text, field_schema, check));
+            }
             names.push(key);
         }
         if fields.is_empty() {
@@ -465,12 +475,13 @@ fn check_parameter(
             "The {location} parameter '{name}' is required but not found"
         ));
     }
-    let checked = found
-        .iter()
-        .try_for_each(|value| check.check(schema, value));
-    checked
-        .map(|()| names)
-        .map_err(|error| format!("The {location} parameter '{name}' is not valid: {error}"))
+
+    for value in &found {
+        check
+            .check(schema, value)
+            .map_err(|error| format!("The {location} parameter '{name}' is not valid: {error}"))?;
+    }
+    Ok(names)
 }
 
 fn values_named<'a>(values: &'a [(String, String)], name: &str) -> Vec<&'a str> {
@@ -510,9 +521,12 @@ fn coerce_value(text: &str, schema: &Value, check: &SchemaCheck<'_>) -> Value {
     let scalar = parse_json::<Value>(text.as_bytes())
         .ok()
         .filter(|value| value.is_number() || value.is_boolean());
-    scalar
-        .filter(|_| check.check(schema, &as_string).is_err())
-        .unwrap_or(as_string)
+    let Some(scalar) = scalar else {
+        return as_string;
+    };
+
+    let accepts_string = check.check(schema, &as_string).is_ok();
+    if accepts_string { as_string } else { scalar }
 }
 
 fn headers(message: &HttpMessage) -> LocatedParameters {

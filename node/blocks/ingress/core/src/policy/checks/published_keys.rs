@@ -1,5 +1,7 @@
-//! The key sets that a `VerifyJWT` fetches from URLs. They are calls of the flow, under the same
-//! guard as callouts.
+//! Fetches and caches the JSON Web Key Sets that a `VerifyJWT` policy names by URL.
+//!
+//! A fetch is an outgoing call of the flow, so its destination is restricted like that of a
+//! `ServiceCallout`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +19,7 @@ use crate::target::TargetUrl;
 use crate::target::exchange::PreparedCall;
 use crate::variable::context::FlowClock;
 
-/// After this time the keys are fetched again, as at the vendor.
+/// After this time the keys are fetched again, as in Apigee.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_DOCUMENT_BYTES: u64 = 256 << 10;
@@ -82,7 +84,11 @@ async fn fetch(
         .await
         .response
         .ok()?;
-    parse_jwks(response.bytes().filter(|_| response.status.is_success())?)
+
+    if !response.status.is_success() {
+        return None;
+    }
+    parse_jwks(response.bytes()?)
 }
 
 /// Parses a JSON Web Key Set. Returns `None` if the document is not one.

@@ -1,9 +1,10 @@
-//! An OpenAPI document, and the check of a value against one of its schemas.
+//! Parses an OpenAPI document and checks values against its schemas, for the `OASValidation`
+//! policy.
 //!
-//! The keywords are those of OpenAPI 3.0.3, section 4.7.24, with `const`, lists of types and
-//! numbers as exclusive limits from 3.1. A document with another keyword that restricts values is
-//! refused. The libraries for JSON Schema know neither `nullable` nor `readOnly`, and do not limit
-//! their steps.
+//! The supported keywords are those of OpenAPI 3.0.3, section 4.7.24, plus `const`, lists of types
+//! and numeric exclusive limits from 3.1. A document with any other keyword that restricts values
+//! is refused. No JSON Schema library is used, because those know neither `nullable` nor
+//! `readOnly`, and do not limit their work.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,7 @@ const UNSUPPORTED_KEYWORDS: &str = "if contains prefixItems patternProperties pr
      dependencies dependentRequired dependentSchemas unevaluatedItems unevaluatedProperties \
      $dynamicRef";
 const COMBINATIONS: [&str; 3] = ["allOf", "anyOf", "oneOf"];
-/// How many references may lead from one to the next.
+/// The longest chain of `$ref`s that is followed.
 const MAX_REFERENCES: usize = 16;
 /// The maximum nesting of schemas during a check. A schema can contain itself.
 const MAX_DEPTH: usize = 200;
@@ -34,6 +35,7 @@ const BYTES_PER_STEP: usize = 256;
 #[derive(Debug)]
 pub struct ApiDocument {
     pub root: Value,
+    /// The compiled `pattern` keywords, by their text.
     patterns: BTreeMap<String, JavaRegex>,
 }
 
@@ -73,19 +75,19 @@ fn follow_reference<'a>(root: &'a Value, reference: &str) -> Option<&'a Value> {
 }
 
 /// Compiles the patterns of all schemas that the paths use. It refuses broken references and
-/// unknown keywords.
+/// unsupported keywords.
 fn compile_patterns(root: &Value) -> Result<BTreeMap<String, JavaRegex>, String> {
     let (mut patterns, mut seen) = (BTreeMap::new(), BTreeSet::new());
     // Each value, and whether it is a schema.
     let mut pending = vec![(&root["paths"], false)];
     while let Some((value, is_schema)) = pending.pop() {
-        if let Some(reference) = value["$ref"]
-            .as_str()
-            .filter(|reference| seen.insert((*reference, is_schema)))
-        {
-            let found = follow_reference(root, reference)
-                .ok_or_else(|| format!("{reference} is not in the document"))?;
-            pending.push((found, is_schema));
+        if let Some(reference) = value["$ref"].as_str() {
+            let is_first_visit = seen.insert((reference, is_schema));
+            if is_first_visit {
+                let found = follow_reference(root, reference)
+                    .ok_or_else(|| format!("{reference} is not in the document"))?;
+                pending.push((found, is_schema));
+            }
         }
 
         if !is_schema {
@@ -123,8 +125,8 @@ fn compile_patterns(root: &Value) -> Result<BTreeMap<String, JavaRegex>, String>
     Ok(patterns)
 }
 
-/// Whether a field may contain schemas. Examples and extensions may look like schemas. A header may
-/// have a name like an extension.
+/// Whether a field may contain schemas. Examples and `x-` extensions are skipped, since their
+/// content may merely look like a schema. A header whose name begins with `x-` is not skipped.
 fn may_have_schemas(name: &str, field: &Value) -> bool {
     let is_header = field["schema"].is_object()
         || field["$ref"]
@@ -170,7 +172,8 @@ impl<'a> SchemaCheck<'a> {
 
     pub(crate) fn check(&self, schema: &Value, value: &Value) -> Result<(), String> {
         let result = self.validate(schema, value, 0);
-        // `not` and `oneOf` would take the end of the steps for a value that does not fit.
+        // Running out of steps must fail the whole check. `not` and `oneOf` treat it as an ordinary
+        // mismatch, which could make `result` a success.
         if self.steps_left.get() == 0 {
             Err("it needs too many steps to check".to_owned())
         } else {
@@ -192,6 +195,7 @@ impl<'a> SchemaCheck<'a> {
             return Ok(());
         }
         if let Some(reference) = schema["$ref"].as_str() {
+            // A broken reference acts as the schema `false`, which allows nothing.
             self.validate(
                 follow_reference(&self.document.root, reference).unwrap_or(&Value::Bool(false)),
                 value,
@@ -240,6 +244,8 @@ impl<'a> SchemaCheck<'a> {
             let pattern = self.document.patterns.get(pattern);
             let is_match = pattern.and_then(|pattern| pattern.is_match(text, self.budget).ok());
             if is_match.is_none() {
+                // The pattern could not be evaluated, so the whole check fails, even inside a
+                // `not`.
                 self.steps_left.set(0);
             }
             require(is_match == Some(true), "pattern")?;
@@ -289,11 +295,11 @@ impl<'a> SchemaCheck<'a> {
         let Some(item_schema) = schema.get("items") else {
             return Ok(());
         };
-        let mut numbered = array.iter().enumerate();
-        numbered.try_for_each(|(index, item)| {
+        for (index, item) in array.iter().enumerate() {
             self.validate(item_schema, item, depth)
-                .map_err(|error| format!("{index}: {error}"))
-        })
+                .map_err(|error| format!("{index}: {error}"))?;
+        }
+        Ok(())
     }
 
     fn validate_object(
@@ -303,7 +309,7 @@ impl<'a> SchemaCheck<'a> {
         depth: usize,
     ) -> Result<(), String> {
         validate_count(schema, object.len(), "minProperties", "maxProperties")?;
-        // The entries that have a schema are counted again.
+        // This pays for looking up each entry. One that has a schema costs a further step below.
         self.spend(object.len() / 8)?;
 
         let exempting_keyword = if self.kind == MessageKind::Request {
@@ -332,7 +338,8 @@ impl<'a> SchemaCheck<'a> {
     }
 }
 
-/// The steps for a copy of the value. The parser has limited its depth.
+/// The steps that copying the value costs. The recursion is safe, because the parser has limited
+/// the value's depth.
 fn copy_steps(value: &Value) -> usize {
     let inner: usize = items(value)
         .iter()
@@ -350,6 +357,7 @@ fn require(holds: bool, keyword: &str) -> Result<(), String> {
     }
 }
 
+/// Checks the keywords `type`, `enum` and `const`.
 fn validate_type(schema: &Value, value: &Value) -> Result<(), String> {
     let name = match value {
         Value::Null => "null",
@@ -398,6 +406,8 @@ fn validate_count(
 }
 
 fn validate_number(schema: &Value, number: f64) -> Result<(), String> {
+    // `sign` makes the distance from a limit positive on the allowed side. An exclusive keyword is
+    // a flag in OpenAPI 3.0, and a limit of its own in 3.1.
     for (keyword, exclusive, sign) in [
         ("minimum", "exclusiveMinimum", 1.0),
         ("maximum", "exclusiveMaximum", -1.0),
@@ -417,7 +427,7 @@ fn validate_number(schema: &Value, number: f64) -> Result<(), String> {
         )?;
     }
 
-    // 0.3 / 0.1 is not exactly 3.
+    // Rounding errors are tolerated, because 0.3 / 0.1 is not exactly 3 in floating point.
     let quotient = schema["multipleOf"].as_f64().map(|unit| number / unit);
     let is_whole =
         |quotient: f64| (quotient - quotient.round()).abs() <= quotient.abs() * 4.0 * f64::EPSILON;

@@ -1,4 +1,4 @@
-//! Reads a JSON body for a check.
+//! Parses a JSON body for the policies that check it, refusing duplicate names.
 //!
 //! Servers differ in which value they use if an object has a name twice (RFC 8259, section 4). A
 //! check would see only the last one, so such a body is refused.

@@ -1,4 +1,5 @@
-//! `RegularExpressionProtection`: refuses a message in whose parts a pattern is found.
+//! The `RegularExpressionProtection` policy: refuses a message if a pattern, such as one for SQL
+//! injection, matches its path, a parameter, a header, a value in its body, or a flow variable.
 
 use callboard_util::work::WorkBudget;
 use http::HeaderName;
@@ -16,6 +17,7 @@ use crate::fault::FlowFault;
 use crate::message::{HttpMessage, pairs};
 use crate::variable::{FlowState, VariableId};
 
+/// The part of a fault's code after `steps.`.
 const KIND: &str = "regularexpressionprotection";
 /// How many characters of the input a fault shows.
 const MAX_QUOTED_CHARS: usize = 100;
@@ -38,8 +40,8 @@ struct ThreatRule {
     patterns: Vec<(String, JavaRegex)>,
 }
 
-/// A message whose body is parsed once for all rules. `None`: no rule reads the body in this
-/// format.
+/// A message whose body is parsed once for all rules. `json` or `xml` is `None` if no rule reads
+/// that format, or the message has no such body.
 struct SearchedMessage<'a> {
     message: &'a HttpMessage,
     json: Option<JsonDocument<'a>>,
@@ -84,7 +86,7 @@ impl ThreatPatterns {
             );
         }
 
-        // Each pattern searches each value, all in one step.
+        // Every pattern runs over every value without a pause, which can take long.
         compiler.names.is_costly = true;
         Self {
             source,
@@ -104,15 +106,16 @@ impl ThreatPatterns {
             .iter()
             .any(|rule| matches!(rule.part, SearchedPart::Xml(_)));
 
-        let json = if has_json_rule {
+        let json_text = if has_json_rule {
             body_text(message, "json")
         } else {
             None
         };
-        let json = json
+        let json = json_text
             .as_deref()
-            .map(|xml_text| strict_json::parse(xml_text, &state.budget))
+            .map(|json_text| strict_json::parse(json_text, &state.budget))
             .transpose();
+
         let xml_text = if has_xml_rule {
             body_text(message, "xml")
         } else {
@@ -129,12 +132,14 @@ impl ThreatPatterns {
                 .map_err(|_| execution_failed(step, "the body is no JSON, or has a name twice"))?,
             xml: xml.map_err(|_| execution_failed(step, "the body is no XML"))?,
         };
-        self.rules
-            .iter()
-            .try_for_each(|rule| self.apply_rule(rule, &searched, step, state))
+        for rule in &self.rules {
+            self.apply_rule(rule, &searched, step, state)?;
+        }
+        Ok(())
     }
 
-    /// Searches every value of a name, because servers differ in which one they use.
+    /// Applies a rule to its part of the message. If a parameter or header is repeated, every value
+    /// is searched, because servers differ in which one they use.
     fn apply_rule(
         &self,
         rule: &ThreatRule,
@@ -157,11 +162,12 @@ impl ThreatPatterns {
                 rule.refuse_matches(pairs::values(&message.query, name), step, budget)
             }
             SearchedPart::Form(name) => {
-                // One byte that is not valid UTF-8 must not hide the form.
+                // The body is read as lossy text, so that invalid UTF-8 cannot hide the form.
                 let form = body_text(message, "x-www-form-urlencoded").unwrap_or_default();
                 rule.refuse_matches(pairs::values(&form, name), step, budget)
             }
             SearchedPart::Header(name) => {
+                // Both the whole lines and their single values are searched.
                 let lines = message.headers.get_all(name).into_iter();
                 let lines = lines.map(|line| String::from_utf8_lossy(line.as_bytes()).into_owned());
                 rule.refuse_matches(lines.chain(message.header_values(name)), step, budget)
@@ -212,6 +218,7 @@ fn body_text(message: &HttpMessage, kind: &str) -> Option<String> {
 }
 
 impl ThreatRule {
+    /// Fails with the fault `ThreatDetected` if a pattern matches one of `texts`.
     fn refuse_matches(
         &self,
         texts: impl IntoIterator<Item = String>,

@@ -1,4 +1,7 @@
-//! `VerifyJWT`, which exposes a token as the variables `jwt.<policy>.*` only if it accepts it.
+//! The `VerifyJWT` policy: checks a JSON Web Token against a secret, a public key or a key set.
+//!
+//! The token's content becomes the variables `jwt.<policy>.*` only after every check has passed, so
+//! later steps never see unverified claims there.
 
 use std::sync::Arc;
 
@@ -21,8 +24,8 @@ use crate::policy::TextOrRef;
 use crate::target::TargetUrl;
 use crate::variable::{FlowState, VariableId};
 
-/// The allowed children of `VerifyJWT`. The last three belong to `GenerateJWT`. Authors copy them,
-/// and the vendor ignores them.
+/// The allowed children of `VerifyJWT`. The last three belong to `GenerateJWT`, but are tolerated
+/// because authors copy them and Apigee ignores them.
 const ELEMENTS: &str = "Type Algorithm Source SecretKey PublicKey Subject Issuer Audience Id \
                         AdditionalClaims AdditionalHeaders RequiredClaims MaxLifespan \
                         TimeAllowance KnownHeaders IgnoreCriticalHeaders IgnoreIssuedAt \
@@ -74,12 +77,13 @@ impl VerifyingKeys {
                 .filter(|value| !value.is_empty())
         };
         let (url, variable) = (attribute("uri"), attribute("uriRef"));
-        if let Some(Err(error)) = url.map(|url| TargetUrl::parse(url, true, None)) {
+        let is_trusted = true;
+        if let Some(Err(error)) = url.map(|url| TargetUrl::parse(url, is_trusted, None)) {
             compiler
                 .problems
                 .warn(format!("line {line}: <JWKS> accepts no token: {error}"));
         }
-        if url.or(variable).is_some() {
+        if url.is_some() || variable.is_some() {
             return Some(Self::Published {
                 variable: variable.map(|name| compiler.variable(name)),
                 url: url.unwrap_or_default().to_owned(),
@@ -116,7 +120,7 @@ pub struct VerifyJwt {
     not_a_token_error: JwtError,
     algorithms: Vec<&'static str>,
     keys: VerifyingKeys,
-    /// Registered claims, their values, and the faults for other values.
+    /// The registered claims to check: each name, its expected value, and the fault for a mismatch.
     expected: Vec<(&'static str, TextOrRef, JwtError)>,
     claims: AdditionalClaims,
     headers: AdditionalClaims,
@@ -128,6 +132,7 @@ pub struct VerifyJwt {
     known_headers: Option<TextOrRef>,
     ignores_critical: bool,
     ignores_issued_at: bool,
+    /// The variable `jwt.<policy>.valid`.
     valid_variable: VariableId,
 }
 
@@ -261,9 +266,13 @@ impl VerifyJwt {
         }
     }
 
+    /// Refuses a token whose `crit` header lists a name that is not among the `<KnownHeaders>`.
     fn check_critical(&self, header: &TokenFields, state: &FlowState) -> Result<(), FlowFault> {
+        if self.ignores_critical {
+            return Ok(());
+        }
         let step = &self.decode.step;
-        let Some(critical) = header.get("crit").filter(|_| !self.ignores_critical) else {
+        let Some(critical) = header.get("crit") else {
             return Ok(());
         };
 
@@ -304,26 +313,21 @@ impl VerifyJwt {
             return Err(step.fault(JwtError::TokenExpired));
         }
 
-        let begins = [
-            time_claim(claims, "nbf"),
-            time_claim(claims, "iat").filter(|_| !self.ignores_issued_at),
-        ];
-        if begins
-            .into_iter()
-            .flatten()
-            .any(|begin| begin.saturating_sub(allowance) > now)
-        {
+        let is_in_future = |name| {
+            time_claim(claims, name).is_some_and(|time| time.saturating_sub(allowance) > now)
+        };
+        if is_in_future("nbf") || (!self.ignores_issued_at && is_in_future("iat")) {
             return Err(step.fault(JwtError::TokenNotYetValid));
         }
 
-        let Some((max_lifespan, begin)) = &self.lifespan else {
+        let Some((max_lifespan, start_claim)) = &self.lifespan else {
             return Ok(());
         };
         let max_lifespan = step.duration(max_lifespan, state)?;
-        let life = expiry.zip(time_claim(claims, begin));
-        let is_within_limit =
-            life.is_some_and(|(expiry, begin)| expiry.saturating_sub(begin) <= max_lifespan);
-        if is_within_limit {
+        if let Some(expiry) = expiry
+            && let Some(start) = time_claim(claims, start_claim)
+            && expiry.saturating_sub(start) <= max_lifespan
+        {
             Ok(())
         } else {
             Err(step.invalid_claim("exp"))
@@ -367,12 +371,15 @@ impl VerifyJwt {
             .unwrap_or_default();
         let missing =
             split_list(&required).find(|name| token.claims.get(*name).is_none_or(Value::is_null));
-        missing.map_or(Ok(()), |name| Err(step.invalid_claim(name)))
+        match missing {
+            Some(name) => Err(step.invalid_claim(name)),
+            None => Ok(()),
+        }
     }
 }
 
-/// Resolves the URL of the key set. A URL is trusted if the bundle or a property set has it. Any
-/// other one may come from the client.
+/// Resolves the URL of the key set. It is trusted only if it comes from the bundle or from a
+/// property set, because the client may have chosen the value of any other variable.
 fn key_set_url(
     variable: Option<VariableId>,
     default_url: &str,
@@ -381,7 +388,8 @@ fn key_set_url(
     let Some((variable, url)) =
         variable.and_then(|variable| Some((variable, state.text(variable)?)))
     else {
-        return TargetUrl::parse(default_url, true, None).ok();
+        let is_trusted = true;
+        return TargetUrl::parse(default_url, is_trusted, None).ok();
     };
 
     let is_property = state.names().name(variable).starts_with("propertyset.")
@@ -396,7 +404,8 @@ fn items(value: &Value) -> &[Value] {
         .map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
-/// Whether a claim has the expected value. Arrays are compared regardless of order.
+/// Whether a claim has the expected value. Arrays are compared regardless of order, and `1` equals
+/// `1.0`.
 fn claim_matches(found: &Value, expected: &Value) -> bool {
     match (found.as_array(), expected.as_array()) {
         (Some(found), Some(expected)) => {

@@ -1,4 +1,5 @@
-//! `XMLThreatProtection`: limits the structure of an XML body. No tree is built.
+//! The `XMLThreatProtection` policy: limits the depth, counts and lengths in an XML body, so that a
+//! hostile body cannot exhaust a server's parser. No tree is built.
 //!
 //! A body also fails if it is malformed, has a DTD, exceeds the node's own limits for XML, or names
 //! an encoding in which a server could find markup that this check does not see.
@@ -13,6 +14,7 @@ use crate::fault::FlowFault;
 use crate::variable::{FlowState, VariableId};
 use crate::xml_shape::{MAX_DEPTH, XmlShape};
 
+/// The part of a fault's code after `steps.`.
 const KIND: &str = "xmlthreatprotection";
 /// The groups of limits, each with its elements.
 const GROUPS: [(&str, &str); 3] = [
@@ -140,11 +142,11 @@ impl XmlLimits {
         }
     }
 
-    /// Checks the body against the limits. As at the vendor, a body of a different content type
+    /// Checks the body against the limits. As in Apigee, a body of a different content type
     /// passes.
     pub fn run(&self, step: &str, state: &FlowState) -> Result<(), FlowFault> {
         let message = source_message(self.source, KIND, step, state)?;
-        // If the message has several types, a server may take any of them.
+        // A server may use any of several content types, so one XML type is enough.
         let types = message
             .headers
             .get_all(CONTENT_TYPE)
@@ -172,13 +174,14 @@ impl XmlLimits {
             )
         };
 
-        let mut charsets = types
+        let charsets = types
             .split([';', ','])
             .filter_map(|part| part.trim().strip_prefix("charset"));
-        charsets
-            .try_for_each(check_encoding)
-            .map_err(|threat| failed(threat.to_string()))?;
+        for charset in charsets {
+            check_encoding(charset).map_err(|threat| failed(threat.to_string()))?;
+        }
 
+        // Each pass over the text is paid in advance from the request's work budget.
         let text = message.text().unwrap_or_default();
         state.budget.spend(2 * text.len() as u64)?;
         let shape = XmlShape::measure(&text).map_err(|error| failed(error.to_string()))?;
@@ -259,7 +262,7 @@ struct XmlScan<'a> {
 #[derive(Default)]
 struct TextRun {
     length: usize,
-    /// Whether it has more than white space. As at the vendor, indentation does not count as a
+    /// Whether it has more than white space. As in Apigee, indentation does not count as a
     /// child, and has no limit.
     has_content: bool,
 }
@@ -309,6 +312,7 @@ impl XmlScan<'_> {
             | PullEvent::CData {
                 content, byte_end, ..
             } => {
+                // A run of text counts as one child, at its first piece that is not white space.
                 let starts_content = !self.text.has_content && !content.trim_ascii().is_empty();
                 self.add_child(
                     if starts_content {
@@ -340,12 +344,13 @@ impl XmlScan<'_> {
             PullEvent::XmlDeclaration(declared) => {
                 check_encoding(declared.encoding.as_deref().unwrap_or("utf-8"))?
             }
-            // The parser refuses a DTD, and each element has its own namespaces.
+            // The parser refuses a DTD, and namespaces are checked at `StartElement`.
             PullEvent::Doctype(_) | PullEvent::StartNamespace { .. } | PullEvent::EndNamespace => {}
         }
         Ok(())
     }
 
+    /// Moves the position to `byte_end`, and adds `weight` to the open element's child count.
     fn add_child(&mut self, weight: usize, byte_end: usize) -> Result<(), XmlThreat> {
         self.position = byte_end;
         let Some(children) = self.child_counts.last_mut() else {

@@ -1,4 +1,7 @@
 //! Extracts values with the `<Pattern>` elements of a path, header, parameter or variable.
+//!
+//! Access checks may depend on these values. So a request is refused if they differ between the
+//! readings of its path: the ways in which a server might interpret it (see `path_readings`).
 
 use callboard_policy::path_readings::{self, AmbiguousPath};
 use http::header::HeaderName;
@@ -103,7 +106,15 @@ impl TextPatterns {
         match self.source {
             TextSource::Path => {
                 // Of patterns with equally many segments, the first one is used.
-                let best = matches.reduce(|best, next| if next.0 > best.0 { next } else { best });
+                let best = matches.reduce(|best, next| {
+                    let (best_segments, _) = best;
+                    let (next_segments, _) = next;
+                    if next_segments > best_segments {
+                        next
+                    } else {
+                        best
+                    }
+                });
                 best.map(|(_, captures)| captures).unwrap_or_default()
             }
             TextSource::Header(..)
@@ -126,7 +137,7 @@ impl TextSource {
 
     fn text(&self, message: VariableId, state: &FlowState) -> Option<String> {
         let message = || state.message(message);
-        let nth = |nth: &Option<usize>| nth.unwrap_or(1) - 1;
+        let zero_based = |index: &Option<usize>| index.unwrap_or(1) - 1;
         match self {
             Self::Path => Some(state.facts.path_suffix.clone()),
             // The whole header, because patterns may contain commas.
@@ -134,14 +145,16 @@ impl TextSource {
                 .headers
                 .get(name)
                 .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()),
-            Self::Header(name, index) => message()?.header_values(name).nth(nth(index)),
+            Self::Header(name, index) => message()?.header_values(name).nth(zero_based(index)),
             Self::HeaderValues(name) => {
                 Some(message()?.header_values(name).collect::<Vec<_>>().join(","))
             }
-            Self::Query(name, index) => pairs::values(&message()?.query, name).nth(nth(index)),
+            Self::Query(name, index) => {
+                pairs::values(&message()?.query, name).nth(zero_based(index))
+            }
             Self::Form(name, index) => message()
                 .and_then(HttpMessage::form)
-                .and_then(|form| pairs::values(form, name).nth(nth(index))),
+                .and_then(|form| pairs::values(form, name).nth(zero_based(index))),
             Self::Variable(variable) => state.text(*variable),
         }
     }
@@ -156,6 +169,7 @@ pub(super) fn parse_patterns(
     compiler: &mut BundleCompiler<'_>,
 ) -> Option<TextPatterns> {
     let name = element.attribute("name").unwrap_or_default();
+    // `name.2` selects the second value of a repeated field.
     let numbered = name
         .rsplit_once('.')
         .and_then(|(name, nth)| Some((name, nth.parse().ok().filter(|nth| *nth > 0)?)));

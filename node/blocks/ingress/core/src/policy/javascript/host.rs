@@ -1,4 +1,7 @@
 //! Gives a script access to the flow's variables and messages, and to outbound calls.
+//!
+//! "Host" here is the script engine's term for the program that embeds it. What a script writes
+//! lives outside the engine's heap, so this module limits it separately.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -28,7 +31,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 128;
 /// The maximum number of query or form parameters that a script can list. The list is many times
 /// larger than its text.
 const MAX_PARAMETERS: usize = 10_000;
-/// The time limit of a call. It may outlast its script.
+/// The time limit of an outbound call, which may outlast the script that started it.
 const CALL_TIMEOUT: Duration = Duration::from_secs(55);
 /// The limit up to which an `f64` represents every integer exactly.
 const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
@@ -79,8 +82,10 @@ impl FlowHost {
             .map(|target| &target.url);
 
         let urls = state.names().literal_urls.iter().chain(target);
-        urls.filter_map(|url| TargetUrl::parse(url, true, None).ok())
+        let is_trusted = true;
+        urls.filter_map(|url| TargetUrl::parse(url, is_trusted, None).ok())
             .any(|url| match (&url.destination, destination) {
+                // An actor URL without an id declares all actors of its type.
                 (
                     CallDestination::Actor { kind, id },
                     CallDestination::Actor { kind: called, .. },
@@ -212,9 +217,10 @@ impl ScriptHost for FlowHost {
         let Some(id) = state.names().find(message) else {
             return Ok(());
         };
-        state.message_mut(id).map_or(Ok(()), |message| {
-            replace_field(message, family, name, values)
-        })
+        let Some(message) = state.message_mut(id) else {
+            return Ok(());
+        };
+        replace_field(message, family, name, values)
     }
 
     fn print(&self, text: String) {
@@ -238,9 +244,10 @@ impl ScriptHost for FlowHost {
             .sum();
         self.charge_written(url.len() + header_bytes + body.as_ref().map_or(0, String::len))?;
 
+        let is_trusted = false;
+        let url = TargetUrl::parse(&url.trim().replace(' ', "%20"), is_trusted, None);
         // The error omits the URL, which may contain keys, because the client may see it.
-        let url = TargetUrl::parse(&url.trim().replace(' ', "%20"), false, None);
-        let url = url.map_err(|error| ScriptHostError::InvalidUrl(error.1))?;
+        let url = url.map_err(|error| ScriptHostError::InvalidUrl(error.reason()))?;
         let url = TargetUrl {
             is_trusted: self.is_declared_destination(&url.destination),
             ..url

@@ -1,4 +1,5 @@
-//! The `SpikeArrest` policy, which limits the rate of requests on each node.
+//! Apigee's `SpikeArrest` policy, which protects a backend from bursts. Each node limits the rate
+//! on its own, in memory.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -91,7 +92,8 @@ impl SpikeArrest {
                 &mut counters.lock(),
                 identifier,
                 &rate,
-                (spacing_micros, weight),
+                spacing_micros,
+                weight,
                 state.clock.steady(),
             ),
             None => self.try_admit_spaced(
@@ -143,7 +145,8 @@ fn try_admit_counted(
     book: &mut QuotaBook,
     key: String,
     rate: &str,
-    (spacing_micros, weight): (i64, i64),
+    spacing_micros: i64,
+    weight: i64,
     now: i64,
 ) -> bool {
     let window_ms: u64 = if rate.trim().to_ascii_lowercase().ends_with("pm") {

@@ -1,6 +1,7 @@
-//! The `OAuthV2` policies that issue codes and tokens.
+//! The `OAuthV2` policies that issue authorization codes and tokens.
 //!
-//! A policy finds the requested grant and authenticates the client. `grant` does the rest.
+//! This file determines which OAuth grant a request asks for, and authenticates the client. `grant`
+//! then validates the grant, stores the tokens and builds the response.
 
 mod grant;
 
@@ -129,10 +130,10 @@ impl TokenIssuer {
             OAuthGrant::Code,
             OAuthGrant::Refresh,
         ];
-        let grant = grants
-            .into_iter()
-            .find(|grant| is_supported && grant.name() == name);
-        grant.ok_or(GrantRefusal::UnsupportedGrant(name))
+        match grants.into_iter().find(|grant| grant.name() == name) {
+            Some(grant) if is_supported => Ok(grant),
+            Some(_) | None => Err(GrantRefusal::UnsupportedGrant(name)),
+        }
     }
 
     /// Identifies and authenticates the client of the request.
@@ -145,9 +146,10 @@ impl TokenIssuer {
         outside: &'a impl Outside,
     ) -> Result<KnownClient<'a>, GrantRefusal> {
         let settings = &self.settings;
-        if settings
-            .external_status
-            .is_some_and(|status| !state.read(status).is_some_and(|value| value.is_true()))
+        // With `ExternalAuthorization`, an earlier step has checked the client and set this
+        // variable.
+        if let Some(status) = settings.external_status
+            && !state.read(status).is_some_and(|value| value.is_true())
         {
             return Err(GrantRefusal::InvalidClient);
         }
@@ -156,8 +158,8 @@ impl TokenIssuer {
         let now = state.clock.now();
         let find_client = |id: &str| outside.directory().client(id, now).ok();
         if matches!(grant, OAuthGrant::CodeRequest | OAuthGrant::Implicit) {
-            return find_client(&client_id.ok_or_else(|| missing_parameter("client_id"))?)
-                .ok_or(GrantRefusal::InvalidClient);
+            let client_id = client_id.ok_or_else(|| missing_parameter("client_id"))?;
+            return find_client(&client_id).ok_or(GrantRefusal::InvalidClient);
         }
 
         let basic = state
@@ -177,6 +179,7 @@ impl TokenIssuer {
             .map(|(id, _)| id.as_str())
             .or(client_id.as_deref())
             .and_then(find_client);
+        // A public client has no secret to present.
         if matches!(grant, OAuthGrant::Code | OAuthGrant::Refresh)
             && let Some(candidate) = candidate.filter(KnownClient::is_public)
         {

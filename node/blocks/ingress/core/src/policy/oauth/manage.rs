@@ -1,6 +1,8 @@
-//! Policies that read, change or revoke existing tokens.
+//! Policies that read, change or revoke existing OAuth tokens.
 //!
-//! They do not authenticate the caller. The flow must do that in an earlier step.
+//! They do not authenticate the caller. The flow must do that in an earlier step. An access token
+//! and its refresh token are each other's partner; `records` explains families and revocation
+//! marks.
 
 mod found_token;
 
@@ -30,6 +32,7 @@ const EARLIEST_TIMESTAMP: i64 = 1_388_534_400_000;
 pub struct ListedToken {
     kind: OAuthTokenKind,
     variable: VariableId,
+    /// Whether the change also applies to the token's partner.
     cascades: bool,
 }
 
@@ -146,7 +149,7 @@ impl ListedToken {
         };
 
         let cascades = self.cascades || record.kind == OAuthTokenKind::Access;
-        if let Some(partner) = record.partner.filter(|_| cascades) {
+        if cascades && let Some(partner) = record.partner {
             change_record(outside, &partner.key, &TokenRecord::revoke).await?;
         }
         Ok(())
@@ -163,7 +166,9 @@ impl ListedToken {
 
         let approve = |record: &mut TokenRecord| record.approve(&marks, now);
         change_record(outside, &key, &approve).await?;
-        if let Some(partner) = record.partner.filter(|_| self.cascades) {
+        if self.cascades
+            && let Some(partner) = record.partner
+        {
             change_record(outside, &partner.key, &approve).await?;
         }
         Ok(())
@@ -176,6 +181,7 @@ impl TokenManagement {
     /// Reports a problem and returns `None` if the policy names no token.
     pub fn parse_info(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let is_get = element.name == "GetOAuthV2Info";
+        // The element, the kind of token that it names, and the form parameter that it defaults to.
         let kinds = [
             ("AccessToken", Some(OAuthTokenKind::Access), "access_token"),
             ("AuthorizationCode", Some(OAuthTokenKind::Code), "code"),

@@ -1,4 +1,4 @@
-//! The fields and custom attributes of a token that flows and clients see, under the vendor's
+//! The fields and custom attributes of an OAuth token that flows and clients see, under Apigee's
 //! names.
 
 use super::records::{OAuthTokenKind, TokenRecord};
@@ -22,7 +22,8 @@ pub fn standard_fields(
     state: &FlowState,
 ) -> OAuthFields {
     let now = state.clock.now();
-    // The vendor rounds down after some time has elapsed, so an hour is reported as 3599.
+    // Apigee rounds down after some time has elapsed, so it reports an hour as 3599. Subtracting 1
+    // ms gives the same result.
     let seconds_until = |until: i64| (until - now - 1).max(0) / 1_000;
 
     let own_times = Some((record.issued_at, record.expires_at));

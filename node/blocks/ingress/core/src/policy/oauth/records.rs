@@ -1,5 +1,5 @@
-//! The stored records of tokens and codes. The key is the SHA-256 of the token, so the store cannot
-//! leak a token.
+//! The stored records of OAuth tokens and authorization codes. The key is the SHA-256 of the token,
+//! so the store cannot leak a token.
 //!
 //! `RevokeOAuthV2` does not search for tokens. It raises a [`RevocationMark`] of the app, of the
 //! end user, or of both. A token records the generations of its marks when it is issued, and is
@@ -112,7 +112,8 @@ pub struct TokenRecord {
     pub grant_type: String,
     /// The granted scopes, separated by spaces.
     pub scope: String,
-    /// The products that the token grants access to, as long as its key still has them.
+    /// The products that the token grants access to, as long as its client's API key still has
+    /// them.
     pub products: Vec<String>,
     pub attributes: BTreeMap<String, String>,
     /// The attributes that are omitted from responses.
@@ -241,6 +242,7 @@ impl TokenRevocation {
             let mark = self.raise_mark(stored.map(|(mark, _)| mark).unwrap_or_default(), now);
 
             let revision = stored.map(|(_, revision)| revision);
+            // The mark must outlast every token that it revokes.
             if write_stored(store, &key, revision, &mark, now + MAX_LIFETIME_MS + DAY_MS).await? {
                 return Ok(());
             }
@@ -385,10 +387,10 @@ pub async fn add_record(
     };
     let is_reissue =
         stored.client_id == record.client_id && stored.status == OAuthTokenStatus::Approved;
-    Ok(
-        (is_reissue || stored.is_used())
-            && write_record(store, key, Some(revision), record).await?,
-    )
+    if !is_reissue && !stored.is_used() {
+        return Ok(false);
+    }
+    write_record(store, key, Some(revision), record).await
 }
 
 /// Applies `change` to a record, retrying on conflicts. Returns the result, or `None` if there is

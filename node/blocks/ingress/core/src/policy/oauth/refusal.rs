@@ -1,4 +1,5 @@
-//! The reasons for refusing a token or a code, and the three formats of the error response.
+//! The reasons for refusing an OAuth request for a token or a code, and the three formats of the
+//! error response.
 //!
 //! Sources: Apigee's "OAuth HTTP error response reference", and RFC 6749, section 5.2.
 
@@ -14,9 +15,9 @@ use crate::message::HttpMessage;
 pub enum RefusalForm {
     /// An ordinary fault, as other policies raise.
     Fault,
-    /// `{"ErrorCode": .., "Error": ..}`
+    /// Apigee's format: `{"ErrorCode": .., "Error": ..}`.
     Vendor,
-    /// `{"error": .., "error_description": ..}`
+    /// The format of RFC 6749: `{"error": .., "error_description": ..}`.
     Standard,
 }
 

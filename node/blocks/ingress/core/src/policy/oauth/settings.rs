@@ -1,4 +1,5 @@
-//! The elements of an `OAuthV2` policy that issues tokens or codes.
+//! Parses the elements of an `OAuthV2` policy that issues tokens or codes: the allowed grant types,
+//! the lifetimes, and the flow variable from which each request parameter is read.
 
 use super::profile::TokenAttribute;
 use super::records::{DAY_MS, MAX_LIFETIME_MS, MINUTE_MS};
@@ -15,7 +16,7 @@ const GRANT_TYPES: [&str; 5] = [
     "refresh_token",
 ];
 /// The maximum size of a parameter that is stored with a token. Unauthenticated clients can request
-/// codes.
+/// codes, and could otherwise fill the store with large ones.
 const MAX_PARAMETER_BYTES: usize = 4_096;
 
 /// A parameter of the client's request, or the variable that the policy names in its place.

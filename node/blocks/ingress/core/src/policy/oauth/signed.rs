@@ -66,7 +66,7 @@ impl AccessTokenKey {
             return None;
         };
 
-        // Traces mask only `private.` variables.
+        // Traces mask only `private.` variables, so a secret key in any other one would leak.
         if key_element != "PublicKey"
             && !value
                 .attribute("ref")
@@ -135,7 +135,8 @@ impl AccessTokenKey {
             .verify(&self.algorithm, self.key.read(state).as_bytes())
             .map_err(jwt_fault)?;
 
-        // The same key may sign other JWTs, such as ID tokens.
+        // The same key may sign other JWTs, such as ID tokens, which must not pass as access
+        // tokens.
         let token_type = token
             .header
             .get("typ")
@@ -164,7 +165,7 @@ impl AccessTokenKey {
                 .claims
                 .get(name)
                 .and_then(Value::as_f64)
-                .map(|time_claim_ms| (time_claim_ms * 1_000.0) as i64)
+                .map(|seconds| (seconds * 1_000.0) as i64)
         };
 
         if time_claim_ms("nbf").is_some_and(|not_before| not_before > state.clock.now()) {

@@ -1,4 +1,8 @@
-//! `VerifyAccessToken` and `VerifyJWTAccessToken`, which check that a token may call the proxy.
+//! The `OAuthV2` operations `VerifyAccessToken` and `VerifyJWTAccessToken`, which check that the
+//! access token of a request may call the proxy.
+//!
+//! The token must be neither expired nor revoked, and one of its API products must cover the
+//! request. `records` explains the revocation marks.
 
 use http::StatusCode;
 use http::header::{HeaderValue, WWW_AUTHENTICATE};
@@ -80,10 +84,10 @@ impl TokenVerifier {
 
     fn read_token(&self, state: &FlowState) -> Result<String, FlowFault> {
         let value = state.text(self.source).unwrap_or_default();
-        let token = self
-            .prefix
-            .as_ref()
-            .map_or(Some(value.trim()), |prefix| strip_scheme(&value, prefix));
+        let token = match &self.prefix {
+            Some(prefix) => strip_scheme(&value, prefix),
+            None => Some(value.trim()),
+        };
         let token = token.filter(|token| !token.is_empty()).map(str::to_owned);
         let code = "oauth.v2.InvalidAccessToken";
         token.ok_or_else(|| FlowFault::new(StatusCode::UNAUTHORIZED, code, "Invalid access token"))
@@ -99,10 +103,11 @@ impl TokenVerifier {
         let store_key = OAuthTokenKind::Access.key(token);
         let record = match &self.key {
             None => {
-                find_record(outside, &store_key, TokenFreshness::RecentIfPresent)
-                    .await?
-                    .ok_or_else(unknown_token)?
-                    .0
+                let (record, _revision) =
+                    find_record(outside, &store_key, TokenFreshness::RecentIfPresent)
+                        .await?
+                        .ok_or_else(unknown_token)?;
+                record
             }
             Some(key) => {
                 let claimed = key.verify(token, state)?;
@@ -110,7 +115,8 @@ impl TokenVerifier {
                     .await?
                 {
                     Some((record, _)) => record,
-                    // Another server with the key has issued it.
+                    // A different server with the same key has issued the token, so its claims are
+                    // all that is known.
                     None => return Ok(claimed),
                 }
             }

@@ -1,4 +1,5 @@
-//! Parses the `<HealthMonitor>` of a connection, which says how its servers are probed.
+//! Parses the `<HealthMonitor>` of a connection, which says how the servers of its load balancer
+//! are probed. Probes eject a server that has failed, and readmit it when it has recovered.
 
 use std::time::Duration;
 
@@ -83,10 +84,10 @@ pub(super) fn parse_health_monitor(element: &XmlElement) -> Option<HealthMonitor
         };
         element.children_named("Header").map(pair).collect()
     };
-    let has_id = request.child_flag("IncludeHealthCheckIdHeader", false);
-    let headers = parse_headers(request)
-        .into_iter()
-        .chain(has_id.then(|| (HEALTH_CHECK_ID.to_owned(), "callboard".to_owned())));
+    let mut headers = parse_headers(request);
+    if request.child_flag("IncludeHealthCheckIdHeader", false) {
+        headers.push((HEALTH_CHECK_ID.to_owned(), "callboard".to_owned()));
+    }
     let codes: Vec<u16> = success
         .children_named("ResponseCode")
         .filter_map(|code| code.trimmed_text().parse().ok())
@@ -99,7 +100,7 @@ pub(super) fn parse_health_monitor(element: &XmlElement) -> Option<HealthMonitor
         request: Some(ProbeRequest {
             verb: request.child_text("Verb").unwrap_or("GET").to_owned(),
             path: request.child_text("Path").unwrap_or("/").to_owned(),
-            headers: headers.collect(),
+            headers,
             payload: request.child_text("Payload").unwrap_or_default().to_owned(),
             is_tls: request
                 .child("IsSSL")

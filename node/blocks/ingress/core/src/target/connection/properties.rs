@@ -1,4 +1,5 @@
-//! Parses the `<Properties>` of a connection, such as timeouts, size limits and success codes.
+//! Parses the `<Properties>` of an Apigee target connection, such as timeouts, size limits and
+//! success codes.
 
 use std::time::Duration;
 
@@ -52,6 +53,7 @@ pub struct ConnectionProperties {
     pub success: SuccessCodes,
     pub connect_timeout: Duration,
     pub idle_timeout: Duration,
+    /// The size limit of a response body that the flow reads.
     pub response_bytes: u64,
     /// Whether the client's path after the base path is appended to the target's URL.
     pub copies_path: bool,
@@ -157,6 +159,7 @@ fn apply_property(
         Some(())
     };
 
+    // `None` means that the name is missing or the value is invalid.
     let applied = match name {
         "success.codes" => SuccessCodes::parse(value).map(|codes| properties.success = codes),
         "connect.timeout.millis" => milliseconds().map(|time| properties.connect_timeout = time),

@@ -52,10 +52,10 @@ impl GroupOutcomes {
     /// Returns the idempotent operations for everything but dead letters, which need commands of
     /// their own.
     pub fn ops(&self, group: &str) -> Vec<TopicOp> {
-        let acknowledge = || TopicOp::Acknowledge {
+        let acknowledged = (!self.acknowledged.is_empty()).then(|| TopicOp::Acknowledge {
             group: group.to_owned(),
             positions: self.acknowledged.clone(),
-        };
+        });
         let failures = self
             .failures
             .iter()
@@ -74,8 +74,7 @@ impl GroupOutcomes {
             positions: self.dropped.clone(),
         });
 
-        (!self.acknowledged.is_empty())
-            .then(acknowledge)
+        acknowledged
             .into_iter()
             .chain(dropped)
             .chain(failures)

@@ -86,7 +86,8 @@ fn retain_failed<T>(pending: &mut Vec<(usize, T)>, unstored: &mut [UnstoredEvent
         failure.indexes = failure
             .indexes
             .iter()
-            .filter_map(|position| Some(pending.get(*position)?.0))
+            .filter_map(|position| pending.get(*position))
+            .map(|(request_index, _)| *request_index)
             .collect();
         failed.extend(failure.indexes.iter().copied());
     }

@@ -8,10 +8,11 @@ use http::request::Parts;
 /// spans, its own span would be a gap in the trace. The events then name the caller's span, or
 /// none.
 ///
-/// The publisher may be a turn, which does not wait for its events. With the turn's mark in the
-/// span id, a subscriber's call to that actor would look like a deadlock. So the events get another
-/// mark if their trace runs on this node, unless it is sampled: then a span that does not exist
-/// would be a gap.
+/// The publisher may be an actor turn. Its span id identifies the turn, so that calls back into the
+/// actor are detected as deadlocks. But a turn does not wait for its events, so a subscriber's call
+/// to that actor is harmless. The events therefore get a new span id if their trace `is_running` on
+/// this node. A sampled trace keeps its id, because a parent span that does not exist would be a
+/// gap.
 pub(super) fn event_trace(head: &Parts, is_running: impl Fn(u128) -> bool) -> (String, String) {
     let (context, tracestate) = match head.extensions.get::<TraceContext>() {
         Some(trace) if export::is_enabled() => (Some(trace.context), trace.tracestate.as_ref()),

@@ -1,4 +1,5 @@
-//! Serves an operator's queries and edits at the owner of a partition.
+//! Serves an operator's queries and edits of topics at the owner of a partition, for the shards in
+//! that partition. A *parked* event is one that a consumer group has given up on.
 
 use std::sync::{Arc, Weak};
 
@@ -165,8 +166,8 @@ fn open_logs(
 
 /// Returns all shards of the topic that may exist in `range`.
 ///
-/// A shard has the number of a key's hash, or that of the actor or bucket that has published
-/// beside its state.
+/// There may be more than `SHARDS`: events that commit with the state of an actor or bucket go to a
+/// shard that is numbered by the hash of that actor or bucket.
 fn shards_in_range([namespace, pubsub, name]: [String; 3], range: HashRange) -> Vec<ShardKey> {
     let topic = TopicKey::new(namespace, pubsub, name);
     (0..MAX_PARTITIONS)
@@ -364,6 +365,7 @@ async fn change_shard(log: &ShardLog, edit: &TopicEdit) -> Result<u64, OwnerErro
     let head = progress.head;
     let parked = |group: &String| progress.groups.get(group).map(|group| group.parked);
 
+    // A count of `None` means that there is nothing to commit.
     let (op, count) = match edit {
         TopicEdit::Purge => (
             TopicOp::Purge { before: head.next },

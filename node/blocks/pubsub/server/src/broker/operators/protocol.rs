@@ -1,4 +1,5 @@
-//! The requests of an operator's node to the owners, and the parts that they respond with.
+//! The requests about topics that an operator's node sends to the owners of all partitions, and the
+//! merging of their partial responses.
 
 use callboard_actors::owner::Error as OwnerError;
 use callboard_admin::topics::{EventContent, EventLine, EventPage, SeekCounts, TopicLine};
@@ -98,6 +99,7 @@ pub(super) struct DelayedEventCall {
 #[derive(Serialize, Deserialize)]
 pub(super) struct EventPageCall {
     pub topic: [String; 3],
+    /// The consumer group whose parked events are listed, or `None` for the topic's own events.
     pub parked_of: Option<String>,
     pub after: Option<EventAddress>,
     pub limit: usize,
@@ -107,6 +109,7 @@ pub(super) struct EventPageCall {
 #[derive(Serialize, Deserialize)]
 pub(super) struct EventContentCall {
     pub topic: [String; 3],
+    /// The consumer group that has parked the event, or `None` for one of the topic's own events.
     pub parked_of: Option<String>,
     pub event: EventAddress,
 }
@@ -164,14 +167,13 @@ impl TopicFilter {
             (&self.pubsub, pubsub),
             (&self.topic, topic),
         ];
-        parts.into_iter().all(|(expected, actual)| {
+        let names_match = parts.into_iter().all(|(expected, actual)| {
             expected
                 .as_deref()
                 .is_none_or(|expected| expected == actual)
-        }) && self
-            .pattern
-            .as_deref()
-            .is_none_or(|pattern| covers(pattern, topic))
+        });
+        let pattern = self.pattern.as_deref();
+        names_match && pattern.is_none_or(|pattern| covers(pattern, topic))
     }
 }
 
@@ -198,10 +200,11 @@ pub(super) fn merge_parts<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usize) 
 
 pub(super) fn merge_into_page<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usize) -> EventPage {
     let PagePart { events, is_cut } = merge_parts(parts, limit);
-    let next = events
-        .last()
-        .filter(|_| is_cut)
-        .map(|(_, line)| line.event.clone());
+    let next = if is_cut {
+        events.last().map(|(_, line)| line.event.clone())
+    } else {
+        None
+    };
     EventPage {
         events: events.into_iter().map(|(_, line)| line).collect(),
         next,

@@ -1,4 +1,7 @@
-//! The errors of workflow calls.
+//! The errors of workflow calls, and their mapping to status codes.
+//!
+//! The SDKs' task hub reports a refusal with its own gRPC status, while Dapr's runtime API wraps it
+//! in a code and a text that depend on the endpoint.
 
 use std::fmt::Display;
 
@@ -51,10 +54,10 @@ impl From<Error> for WorkflowCallError {
         let refusal = match error {
             Error::Refused(refusal) => refusal,
             Error::Actors(error) => {
-                return common_error(&error).map_or_else(
-                    || Self::Refused(Code::Internal, error.to_string()),
-                    Self::Common,
-                );
+                return match common_error(&error) {
+                    Some(common) => Self::Common(common),
+                    None => Self::Refused(Code::Internal, error.to_string()),
+                };
             }
         };
 

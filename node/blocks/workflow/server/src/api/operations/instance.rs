@@ -1,4 +1,5 @@
-//! The calls of this node's app to one instance.
+//! The calls of this node's app to one workflow instance. All APIs go through here, so that none
+//! can skip the access policy, the metrics or the trace.
 //!
 //! The namespace and the calling app are always those of the node. A request chooses only the
 //! target app and the id.
@@ -88,7 +89,8 @@ impl<'a> CalledWorkflow<'a> {
         Self::new(api, other_app(api, router)?, id)
     }
 
-    /// Whether a request for the instance waits for a worker to connect.
+    /// Whether the instance's app has no worker, so that a request waits for one to connect. The
+    /// SDKs call such a request *staged*.
     pub fn is_staged(&self) -> bool {
         !self
             .api
@@ -292,17 +294,17 @@ pub fn other_app<'a>(
     let Some(router) = router else {
         return Ok(None);
     };
-    if !["", &api.node.config.namespace].contains(&router.target_app_namespace()) {
+    let namespace = router.target_app_namespace();
+    if !namespace.is_empty() && namespace != api.node.config.namespace {
         return Err(ApiError::new(
             ApiCode::PermissionDenied,
             "an app reaches only the workflows of its namespace",
         ));
     }
 
-    Ok(
-        Some(router.target_app_id())
-            .filter(|app| !app.is_empty() && *app != api.node.config.app_id),
-    )
+    let app = router.target_app_id();
+    let is_other = !app.is_empty() && app != api.node.config.app_id;
+    Ok(is_other.then_some(app))
 }
 
 /// Returns `id`, or a random instance id if it is empty.
@@ -358,11 +360,13 @@ fn begin_trace(request: &mut CreateInstanceRequest, headers: &HeaderMap) -> Opti
         ))
     })?;
 
-    // The span gets a mark of its own: an actor that starts an instance does not wait for its
-    // activities.
-    let context = parent
-        .is_sampled
-        .then(|| parent.child_for_turn(rand::random()))?;
+    if !parent.is_sampled {
+        return None;
+    }
+
+    // Do not inherit the mark that ties a span to the calling actor's turn: an actor that starts an
+    // instance does not wait for its activities.
+    let context = parent.child_for_turn(rand::random());
     request.parent_trace_context = Some(TraceContext {
         trace_parent: context.to_header().to_str().ok()?.to_owned(),
         trace_state: state.filter(|state| state.len() <= MAX_TRACE_STATE),

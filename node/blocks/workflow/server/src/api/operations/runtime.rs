@@ -1,5 +1,6 @@
-//! The workflow API of Dapr's runtime. No call waits for a worker. Terminate and purge include the
-//! children.
+//! The workflow operations of Dapr's runtime API, shared by HTTP and gRPC, with Dapr's error texts.
+//!
+//! No call waits for a worker. Terminate and purge include the children.
 
 use bytes::Bytes;
 use callboard_http::error::{ApiCode, ApiError};
@@ -183,10 +184,15 @@ fn payload_text(payload: Bytes) -> Result<String, ApiError> {
 fn to_response(state: WorkflowState) -> GetWorkflowResponse {
     let status = state.workflow_status();
     let failure = state.failure_details.as_ref();
+    let output = if failure.is_none() {
+        state.output
+    } else {
+        None
+    };
     let properties = [
         ("custom_status", state.custom_status),
         ("input", state.input),
-        ("output", state.output.filter(|_| failure.is_none())),
+        ("output", output),
         (
             "failure.error_type",
             failure.map(|failure| failure.error_type.clone()),
@@ -209,7 +215,7 @@ fn to_response(state: WorkflowState) -> GetWorkflowResponse {
         workflow_name: state.name,
         created_at: state.created_timestamp,
         last_updated_at: state.last_updated_timestamp,
-        // The clients of this API do not know that status.
+        // The clients of this API do not know the status `STALLED`.
         runtime_status: if status == OrchestrationStatus::Stalled {
             "UNKNOWN"
         } else {

@@ -1,4 +1,8 @@
-//! Converts a survey of the cluster to the nodes, groups and moves that the cluster API lists.
+//! Converts a survey (the reports of all nodes) to the nodes, Raft groups and replica moves that
+//! the cluster API lists.
+//!
+//! A *line* is one entry of the survey, and a *seat* is a replica's membership as voter or learner.
+//! The node of a shared store is shown as the node in whose process it runs.
 
 use std::collections::BTreeMap;
 
@@ -50,11 +54,10 @@ fn listed_disk(
         line.node
     };
 
-    let sync = survey
-        .reports
-        .get(&store)
-        .filter(|_| line.role == StoredRole::Storage)?
-        .slowest_sync;
+    if line.role != StoredRole::Storage {
+        return None;
+    }
+    let sync = survey.reports.get(&store)?.slowest_sync;
     let nearly_full = survey
         .view
         .node(store)

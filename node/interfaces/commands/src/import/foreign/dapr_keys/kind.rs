@@ -1,4 +1,5 @@
-//! Classifies one of Dapr's rows by its key and value.
+//! Classifies one of Dapr's rows by its key and value, since Dapr keeps reminders and their
+//! progress among the state. `dapr_keys` lists the forms of the keys.
 
 use callboard_types::RESERVED_TYPE_PREFIX;
 use serde_json::Value;
@@ -25,11 +26,15 @@ pub(super) enum DaprKeyKind<'a> {
         actor_type: &'a str,
         set: Option<String>,
     },
+    /// A job or reminder of Dapr's scheduler, with its name.
     Job(&'a str),
+    /// How far the reminder or job with this name has come.
     Progress(&'a str, DaprProgress),
+    /// A progress counter of the scheduler that cannot be parsed.
     BrokenCounter,
 }
 
+/// Returns whether the flags of the import decide where the row is stored, or the row itself.
 pub(super) fn placement(row: &DaprRow) -> RowPlacement<'_> {
     match classify(row) {
         DaprKeyKind::State => RowPlacement::ByFlags {
@@ -54,10 +59,10 @@ pub(super) fn classify(row: &DaprRow) -> DaprKeyKind<'_> {
         return DaprKeyKind::Job(name);
     }
     if let Some(name) = scheduler_name(COUNTERS_PREFIX) {
-        let counter = DaprProgress::parse_counter(&row.value);
-        return counter.map_or(DaprKeyKind::BrokenCounter, |progress| {
-            DaprKeyKind::Progress(name, progress)
-        });
+        return match DaprProgress::parse_counter(&row.value) {
+            Some(progress) => DaprKeyKind::Progress(name, progress),
+            None => DaprKeyKind::BrokenCounter,
+        };
     }
 
     let parts: Vec<&str> = row.key.split(SEPARATOR).collect();
@@ -76,13 +81,12 @@ pub(super) fn classify(row: &DaprRow) -> DaprKeyKind<'_> {
             let lists = metadata["actorRemindersMetadata"]["partitionCount"]
                 .as_u64()
                 .unwrap_or(0);
-            DaprKeyKind::ListMetadata {
-                actor_type,
-                set: metadata["id"]
-                    .as_str()
-                    .filter(|_| lists > 0)
-                    .map(str::to_owned),
-            }
+            let set = if lists > 0 {
+                metadata["id"].as_str().map(str::to_owned)
+            } else {
+                None
+            };
+            DaprKeyKind::ListMetadata { actor_type, set }
         }
         [_, _, _, ..] => match DaprProgress::parse_track(&row.value) {
             Some(progress) => DaprKeyKind::Progress(&row.key, progress),

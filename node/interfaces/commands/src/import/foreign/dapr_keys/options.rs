@@ -45,7 +45,8 @@ impl DaprKeyOptions {
         self.namespace.as_deref().unwrap_or("default")
     }
 
-    /// Returns the flags that the mark of an import records.
+    /// Returns the flags that a finished import records in the cluster, so that a later one knows
+    /// which rows it has covered.
     pub fn scope(&self) -> ImportScope {
         ImportScope {
             namespace: self.namespace().to_owned(),

@@ -1,12 +1,15 @@
 //! Issues codes and tokens: the grants of RFC 6749, with PKCE (RFC 7636).
 //!
 //! The tokens are stored before the code or the refresh token is marked as used. So a crash between
-//! the two writes loses nothing, and a request that loses the race for the mark never reveals its
+//! the two writes loses nothing, and a request that loses the race to mark it never reveals its
 //! tokens.
 //!
-//! A second use revokes the family of tokens, because the node cannot tell the client from a thief.
-//! Only a request that is valid in every other respect does that. Otherwise a used code from a log
-//! would be enough to end the session of a user.
+//! A second use revokes the family (all tokens that descend from the same grant), because the node
+//! cannot tell the client from a thief. Only a request that is valid in every other respect does
+//! that. Otherwise a used code from a log would be enough to end the session of a user.
+//!
+//! `records` defines what is stored, including revocation marks, which revoke many tokens at once,
+//! and partners, which link an access token and its refresh token.
 
 use http::StatusCode;
 use http::header::{CACHE_CONTROL, HeaderValue, LOCATION};
@@ -86,6 +89,7 @@ impl<O: Outside> GrantRequest<'_, O> {
             self.settings.code_lifetime_ms(self.state),
         );
 
+        // A bundle that keeps a challenge in an attribute implements PKCE in steps of its own.
         let is_challenge = |name: &str| name.contains("challenge") && !name.contains("method");
         binding.is_checked_by_bundle = record
             .attributes
@@ -172,6 +176,8 @@ impl<O: Outside> GrantRequest<'_, O> {
             let refresh_token =
                 self.external_or_random_token(self.settings.external_refresh.as_ref());
             let policy_reuses_token = self.settings.reuses_refresh_token;
+            // A refresh token that stays valid is taken out of `to_spend`, so it is not marked as
+            // used.
             let reused = to_spend.take_if(|old| {
                 grant == OAuthGrant::Refresh && (policy_reuses_token || old.text == refresh_token)
             });
@@ -336,7 +342,7 @@ impl<O: Outside> GrantRequest<'_, O> {
         }
 
         if record.family.is_empty() {
-            // The record comes from the backup of an earlier version.
+            // A record from the backup of an earlier version has no family, so it starts one.
             record.family = digest(&text);
         }
         if record.expires_at <= self.now {
@@ -404,6 +410,8 @@ impl<O: Outside> GrantRequest<'_, O> {
 
         // One read serves both the check and the new record, so no revocation falls between them.
         let marks = read_marks(self.outside, &record, TokenFreshness::Latest).await?;
+        // If the end user is new, only the first mark, which is the app's, applies to the old
+        // record.
         let old_mark_count = if old.end_user == record.end_user {
             marks.len()
         } else {
@@ -545,8 +553,8 @@ impl<O: Outside> GrantRequest<'_, O> {
     }
 
     /// Marks a code or a refresh token as used, unless it has changed since it was checked. The
-    /// mark has what is needed to recognize a replay. It lasts at least as long as `issued` and its
-    /// refresh token.
+    /// used record keeps only what is needed to recognize a replay. It lasts at least as long as
+    /// `issued` and its refresh token.
     async fn spend(&self, grant: ExchangedGrant, issued: &TokenRecord) -> Result<(), GrantRefusal> {
         let ExchangedGrant {
             text,
@@ -619,7 +627,7 @@ impl<O: Outside> GrantRequest<'_, O> {
 
     /// Builds the JSON response with the tokens.
     ///
-    /// The vendor sends all values as strings, whereas RFC 6749 requires lifetimes to be numbers.
+    /// Apigee sends all values as strings, whereas RFC 6749 requires lifetimes to be numbers.
     fn token_response(&self, record: &TokenRecord, fields: OAuthFields) -> HttpMessage {
         let visible_attributes = attribute_fields(record, "")
             .into_iter()
@@ -627,8 +635,11 @@ impl<O: Outside> GrantRequest<'_, O> {
         let mut body = Map::new();
         for (name, value) in visible_attributes.chain(fields) {
             let is_number = self.settings.is_rfc_compliant && name.ends_with("expires_in");
-            let number = value.parse::<i64>().ok().filter(|_| is_number);
-            body.insert(name, number.map_or(Value::String(value), Value::from));
+            let value = match value.parse::<i64>() {
+                Ok(number) if is_number => Value::from(number),
+                Ok(_) | Err(_) => Value::String(value),
+            };
+            body.insert(name, value);
         }
 
         body.insert(

@@ -1,4 +1,8 @@
-//! Looks up a stored token, so that a policy can read it or set its attributes.
+//! Looks up a stored OAuth token, so that `GetOAuthV2Info` can read it or `SetOAuthV2Info` can set
+//! its attributes.
+//!
+//! A lookup also detects the replay of a used code or refresh token, and then revokes its family:
+//! all tokens that descend from the same grant.
 
 use http::StatusCode;
 
@@ -64,7 +68,7 @@ impl FoundToken {
             return Err(key_fault(StatusCode::INTERNAL_SERVER_ERROR, name, text));
         }
 
-        // The vendor returns a revoked refresh token, with its status.
+        // A revoked refresh token passes, because Apigee returns it with its status.
         if self.is_revoked && self.record.kind != OAuthTokenKind::Refresh {
             return Err(unknown_token_fault(self.record.kind));
         }
@@ -136,7 +140,8 @@ impl FoundToken {
                     field("redirect_uri", binding.redirect_uri),
                     field("state", binding.state),
                 ]);
-                // Bundles keep their own `scope` or `state` as attributes of a code.
+                // Bundles keep their own `scope` or `state` as attributes of a code, so the
+                // attributes are added again to override the standard fields.
                 fields.extend(attribute_fields(record, ""));
                 fields.push(field("code", &self.text));
             }
