@@ -71,7 +71,6 @@
 //! - A log is kept while a transfer that needs it makes progress, but within its share of the disk
 //!   (`network/transfers.rs`, `limit_purge`).
 
-mod blocking;
 mod convert;
 mod error;
 #[doc(hidden)]

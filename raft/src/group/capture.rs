@@ -18,7 +18,6 @@ use futures_util::future::join_all;
 
 use super::groups::Groups;
 use super::replica::GroupReplica;
-use crate::blocking::spawn_blocking;
 use crate::state::captured_rows::scan_page;
 use crate::state::group_state::AppliedState;
 use crate::state::range_view::RangeView;
@@ -94,7 +93,7 @@ impl Groups {
 
         let db = self.inner.stores.state.clone();
         let prefixes = replica.state.prefixes();
-        let page = spawn_blocking(move || {
+        let page = tokio::task::spawn_blocking(move || {
             // Reading through a view does not pollute the store's cache.
             let view = db.view()?;
             let range = AppliedState::read(&*view, prefixes.system)?

@@ -17,7 +17,6 @@ use super::holding;
 use super::inner::{GroupsInner, report_failure};
 use super::replica::GroupReplica;
 use super::status::ReplicaRole;
-use crate::blocking::spawn_blocking;
 use crate::error::StartError;
 use crate::state::shared_rows;
 
@@ -121,7 +120,7 @@ async fn open_forks(
 ) -> Result<Vec<Arc<GroupReplica>>, StartError> {
     let mut holdings = inner.holdings.lock().await;
     let db = inner.stores.state.clone();
-    let forks = spawn_blocking(move || shared_rows::forks(&*db))
+    let forks = tokio::task::spawn_blocking(move || shared_rows::forks(&*db))
         .await
         .map_err(|_| Error::Stopped)??;
 

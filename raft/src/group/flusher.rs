@@ -14,7 +14,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::replica::GroupReplica;
-use crate::blocking::spawn_blocking;
 use crate::log::log_store::LogMeter;
 use crate::log::marked_log::MarkedLog;
 use crate::state::shared_rows;
@@ -104,7 +103,10 @@ impl StateFlusher {
             }
 
             let db = self.db.clone();
-            if spawn_blocking(move || db.reclaim()).await.is_err() {
+            if tokio::task::spawn_blocking(move || db.reclaim())
+                .await
+                .is_err()
+            {
                 return Error::Stopped;
             }
         }
@@ -136,7 +138,7 @@ impl StateFlusher {
         }
 
         let log = self.log.clone();
-        spawn_blocking(move || log.sync_marks())
+        tokio::task::spawn_blocking(move || log.sync_marks())
             .await
             .map_err(|_| Error::Stopped)?
     }
@@ -149,7 +151,7 @@ impl StateFlusher {
             .collect();
 
         let db = self.db.clone();
-        let flush = spawn_blocking(move || {
+        let flush = tokio::task::spawn_blocking(move || {
             let clocks = db.view().and_then(|view| shared_rows::clocks(&*view));
             db.flush()?;
             // The clocks of the flushed replicas tell compactions which values have expired. If

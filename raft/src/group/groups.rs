@@ -34,7 +34,6 @@ use super::quiescence::HeartbeatCoalescer;
 use super::replica::{GroupReplica, NodeStores};
 use super::status::{DataAlarms, GroupStatus};
 use super::{bootstrap, children, server, snapshot_transfer};
-use crate::blocking::spawn_blocking;
 use crate::error::{ChangeError, HoldError, StartError};
 use crate::log::log_store::{LogMeter, LogShared};
 use crate::log::marked_log::MarkedLog;
@@ -121,7 +120,7 @@ impl Groups {
             meta_state,
         } = {
             let stores = stores.clone();
-            let scan = spawn_blocking(move || holding::prepare(&stores));
+            let scan = tokio::task::spawn_blocking(move || holding::prepare(&stores));
             scan.await.map_err(|_| Error::Stopped)??
         };
         let records = holdings.held();
@@ -403,7 +402,7 @@ impl Groups {
     /// rows do not count. Returns `None` if the size is currently unknown.
     pub async fn mean_partition_bytes(&self) -> Option<u64> {
         let db = self.inner.stores.state.clone();
-        spawn_blocking(move || shared_rows::mean_bytes(&*db.view()?))
+        tokio::task::spawn_blocking(move || shared_rows::mean_bytes(&*db.view()?))
             .await
             .ok()?
             .ok()?
@@ -414,7 +413,7 @@ impl Groups {
     /// the store cannot be read.
     pub async fn places_larger_than(&self, limit: u64) -> Option<Vec<(ActorKey, u64)>> {
         let db = self.inner.stores.state.clone();
-        spawn_blocking(move || large_places::find(&*db.view()?, limit))
+        tokio::task::spawn_blocking(move || large_places::find(&*db.view()?, limit))
             .await
             .ok()?
             .ok()
@@ -451,7 +450,7 @@ impl Groups {
         // Dropping this future drops the `Arc`, which tells the blocking task to stop.
         let caller_alive = Arc::new(());
         let caller = Arc::downgrade(&caller_alive);
-        let compacting = spawn_blocking(move || {
+        let compacting = tokio::task::spawn_blocking(move || {
             let should_continue = || caller.strong_count() > 0;
             log.compact(measure_space(), &should_continue);
             state.compact(measure_space(), &should_continue);
@@ -480,7 +479,7 @@ impl Groups {
         let db = self.inner.stores.state.clone();
         let writer = self.inner.stores.log.writer.clone();
         let log = self.inner.stores.log.db.clone();
-        let close_stores = spawn_blocking(move || {
+        let close_stores = tokio::task::spawn_blocking(move || {
             writer.shutdown();
             db.flush().and_then(|()| log.sync_marks())
         });
@@ -588,7 +587,7 @@ impl Groups {
         // Dropping this future drops the `Arc`, which tells the blocking task to stop.
         let caller_alive = Arc::new(());
         let caller = Arc::downgrade(&caller_alive);
-        let reading = spawn_blocking(move || {
+        let reading = tokio::task::spawn_blocking(move || {
             let mut should_continue = |bytes: u64| {
                 std::thread::sleep(Duration::from_micros(
                     bytes.saturating_mul(1_000_000) / bytes_per_second.max(1),
@@ -752,6 +751,6 @@ async fn open_marked_log(
     stores: StorePair,
     held: BTreeSet<GroupId>,
 ) -> Result<Arc<MarkedLog>, StartError> {
-    let compare = spawn_blocking(move || MarkedLog::open(&stores, &held));
+    let compare = tokio::task::spawn_blocking(move || MarkedLog::open(&stores, &held));
     Ok(Arc::new(compare.await.map_err(|_| Error::Stopped)??))
 }

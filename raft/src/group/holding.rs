@@ -19,7 +19,6 @@ use callboard_types::{GroupId, ReplicaId};
 
 use super::inner::GroupsInner;
 use super::replica::GroupReplica;
-use crate::blocking::spawn_blocking;
 use crate::convert::{ReplicaPrefixes, ReplicaRecord, Storable};
 use crate::error::{HoldError, StartError};
 use crate::state::group_state::AppliedState;
@@ -149,7 +148,8 @@ pub async fn hold(
     }
 
     let db = inner.stores.state.clone();
-    let awaits_split = spawn_blocking(move || comes_by_split(&*db.view()?, group, replica));
+    let awaits_split =
+        tokio::task::spawn_blocking(move || comes_by_split(&*db.view()?, group, replica));
     if awaits_split
         .await
         .unwrap_or(Err(Error::Stopped))
@@ -199,7 +199,7 @@ pub async fn adopt_fork(
         .is_none_or(|existing| existing.dropped && existing.replica < fork.replica);
 
     let db = inner.stores.state.clone();
-    let task = spawn_blocking(move || {
+    let task = tokio::task::spawn_blocking(move || {
         let members = AppliedState::read(&*db, fork.prefixes.system)?.membership;
         let is_adopted = is_new && members.membership().get_node(&fork.replica).is_some();
 
@@ -249,7 +249,7 @@ async fn create(
 ) -> Result<Arc<GroupReplica>, StartError> {
     let db = inner.stores.state.clone();
     let row_prefixes = inner.stores.row_prefixes.clone();
-    let create = spawn_blocking(move || {
+    let create = tokio::task::spawn_blocking(move || {
         let prefixes = ReplicaPrefixes::single(row_prefixes.allocate()?);
         let record = ReplicaRecord {
             replica,
@@ -317,7 +317,8 @@ pub async fn drop_replica(
     let db = inner.stores.state.clone();
     // The marked record has the last row prefixes. Before the mark, a received snapshot may have
     // changed them.
-    let clear = spawn_blocking(move || shared_rows::clear_unused(&*db, record.prefixes));
+    let clear =
+        tokio::task::spawn_blocking(move || shared_rows::clear_unused(&*db, record.prefixes));
     clear
         .await
         .map_err(|_| StartError::Storage(Error::Stopped))?
@@ -340,7 +341,7 @@ async fn mark_dropped(
         ..record
     };
 
-    let mark = spawn_blocking(move || {
+    let mark = tokio::task::spawn_blocking(move || {
         let mut write_dropped = |prefixes| {
             let mut batch = StateBatch::default();
             shared_rows::mark_for_sweep(&mut batch, prefixes);

@@ -11,7 +11,6 @@ use tokio::sync::watch;
 
 use super::groups::Groups;
 use super::inner::GroupsInner;
-use crate::blocking::spawn_blocking;
 use crate::convert::follow::{MetaLogPosition, MetaUpdate};
 use crate::error::{FeedError, ProposeError};
 use crate::type_config::{LogProposal, ProposalResponse};
@@ -71,7 +70,7 @@ impl Groups {
     pub async fn adopt(&self, update: MetaUpdate) -> Result<MetaLogPosition, FeedError> {
         let position = self.inner.apply_meta_update(update)?;
         let db = self.inner.stores.state.clone();
-        spawn_blocking(move || db.flush())
+        tokio::task::spawn_blocking(move || db.flush())
             .await
             .map_err(|_| Error::Stopped)??;
         Ok(position)

@@ -20,7 +20,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 
 use super::replica::GroupReplica;
-use crate::blocking::spawn_blocking;
 use crate::convert::corrupt;
 use crate::convert::peer::SnapshotReceipt;
 use crate::network::ReceiveError;
@@ -303,7 +302,7 @@ async fn stage(
     }
 
     let runtime = tokio::runtime::Handle::current();
-    let staged = spawn_blocking(move || {
+    let staged = tokio::task::spawn_blocking(move || {
         let rest = std::iter::from_fn(|| runtime.block_on(next_chunk(&mut queue)));
         snapshot::stage(
             staging.db,

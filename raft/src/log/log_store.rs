@@ -35,7 +35,6 @@ use tokio::sync::{Notify, watch};
 use super::mark::contradicts;
 use super::marked_log::MarkedLog;
 use super::tail::{LogTail, TailBudget};
-use crate::blocking::spawn_blocking;
 use crate::convert::{Storable, corrupt};
 use crate::state::group_state::GroupState;
 use crate::type_config::{LogId, RaftEntry, TypeConfig, Vote, log_term, next_index};
@@ -335,7 +334,7 @@ impl LogStore {
     ) -> Result<Vec<RaftEntry>, Error> {
         let db = self.shared.db.clone();
         let group = self.group;
-        let read = spawn_blocking(move || {
+        let read = tokio::task::spawn_blocking(move || {
             let stored = db.entries(group, range, max_bytes)?;
             stored.iter().map(decode).collect::<Result<Vec<_>, _>>()
         });

@@ -21,7 +21,6 @@ use super::link::{ReplicaLink, transmission_time};
 use super::transfers::{LogOutgrown, RestartCause, TransferKey};
 use super::window::SendWindow;
 use super::{RaftLane, TransportError};
-use crate::blocking::spawn_blocking;
 use crate::convert::peer::{ReplicaResponse, SnapshotReceipt, snapshot_begin_to_proto};
 use crate::state::snapshot::{GroupSnapshot, SnapshotChunks};
 use crate::type_config::{TypeConfig, Vote};
@@ -284,7 +283,7 @@ async fn read_blocking<T: Send + 'static>(
     mut chunks: SnapshotChunks,
     step: fn(&mut SnapshotChunks) -> Result<T, callboard_storage::Error>,
 ) -> Result<(T, SnapshotChunks), SnapshotError> {
-    let read = spawn_blocking(move || step(&mut chunks).map(|value| (value, chunks)));
+    let read = tokio::task::spawn_blocking(move || step(&mut chunks).map(|value| (value, chunks)));
     let storage_error = |error: &dyn std::fmt::Display| {
         StreamingError::StorageError(StorageError::read_snapshot(
             None,

@@ -22,7 +22,6 @@ use tokio::sync::watch;
 
 use super::group_state::AppliedState;
 use super::range_view::visit_actors;
-use crate::blocking::spawn_blocking;
 use crate::convert::{ReplicaPrefixes, ReplicaRecord, Storable};
 
 /// The tables in which replicas share a prefix.
@@ -171,7 +170,7 @@ async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce(&dyn StateDb) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     let db = db.clone();
-    spawn_blocking(move || work(&*db))
+    tokio::task::spawn_blocking(move || work(&*db))
         .await
         .map_err(|_| Error::Stopped)?
 }

@@ -31,7 +31,6 @@ use super::row_prefixes::RowPrefixes;
 use super::snapshot::{self, GroupSnapshot, SnapshotChunks};
 use super::state_machine::StateMachine;
 use super::write_batch::WriteBatch;
-use crate::blocking::spawn_blocking;
 use crate::convert::Storable;
 use crate::type_config::{
     EntryPayload, LogId, LogProposal, ProposalResponse, RaftEntry, SnapshotMeta, StoredMembership,
@@ -276,7 +275,7 @@ impl StateStore {
     async fn flush(&self) -> Result<AppliedState, Error> {
         let db = self.db.clone();
         let applied = self.state.applied();
-        spawn_blocking(move || db.flush())
+        tokio::task::spawn_blocking(move || db.flush())
             .await
             .map_err(|_| Error::Stopped)??;
         self.state.set_durable(applied.clone());
@@ -379,7 +378,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         let row_prefixes = self.row_prefixes.clone();
         let state = self.state.clone();
         let expected = meta.last_log_id;
-        let install = spawn_blocking(move || {
+        let install = tokio::task::spawn_blocking(move || {
             let staged = match snapshot {
                 SnapshotChunks::Staged(staged) => staged,
                 chunks @ (SnapshotChunks::Rows(_) | SnapshotChunks::Chunks(_)) => {

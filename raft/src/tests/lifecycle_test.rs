@@ -9,7 +9,6 @@ use callboard_types::GroupId;
 
 use super::*;
 use crate::StartError;
-use crate::blocking::spawn_blocking;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_directory_holds_no_groups_until_a_cluster_is_formed() {
@@ -254,7 +253,7 @@ async fn a_write_that_was_not_synced_is_not_acknowledged_and_may_be_lost() {
     let proposal = tokio::spawn(async move { writer.propose(write).await });
     // The commit has begun and is blocked.
     let waiting = memory.clone();
-    spawn_blocking(move || waiting.await_commit(commits + 1))
+    tokio::task::spawn_blocking(move || waiting.await_commit(commits + 1))
         .await
         .unwrap();
     assert!(!proposal.is_finished());
