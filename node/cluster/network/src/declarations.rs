@@ -34,9 +34,14 @@ macro_rules! declare_calls {
             type Codec = $crate::peer::JsonBodies;
         }
     )+};
-    ($($name:literal: $request:ty => $response:ty;)+) => {
-        $crate::declare_calls! { $($name: $request => $response, $crate::peer::PeerFailure;)+ }
-    };
+    ($($name:literal: $request:ty => $response:ty;)+) => {$(
+        impl $crate::peer::PeerRequest for $request {
+            const ID: $crate::peer::PeerCallId = $crate::peer::PeerCallId::Name($name);
+            type Response = $response;
+            type Refusal = $crate::peer::PeerFailure;
+            type Codec = $crate::peer::JsonBodies;
+        }
+    )+};
 }
 
 declare_calls! {

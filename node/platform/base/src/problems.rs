@@ -12,6 +12,7 @@
 //! [`kinds`] has the others. The wiring of the node joins them in a [`ProblemCatalog`].
 
 mod catalog;
+#[macro_use]
 mod kind;
 pub mod kinds;
 mod list;

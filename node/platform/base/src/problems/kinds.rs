@@ -2,7 +2,7 @@
 //!
 //! Each has a row in `deploy/docs/problems.md`.
 
-crate::problem_kinds! {
+problem_kinds! {
     /// A group has lost the majority of its voters.
     NO_MAJORITY = critical("no-majority", 10);
     /// A partition has no owner.
