@@ -121,8 +121,8 @@ impl GroupsInner {
         }
     }
 
-    /// Applies an update of the meta state, and saves it for the next start unless a replica of the
-    /// group does that.
+    /// Applies an update of the meta state, and saves it for the next start. An incremental update
+    /// is not saved if the copy is already out of date and this node has a replica.
     fn apply_meta_update(&self, update: MetaUpdate) -> Result<MetaLogPosition, FeedError> {
         let mut copy = self.meta_copy.lock();
         let Some(applied) = self.meta_publisher.apply_update(update)? else {
@@ -137,6 +137,7 @@ impl GroupsInner {
             }
             // The copy is out of date, but may stay so: the local replica saves the state.
             Some(_) if self.replica(GroupId::Meta).is_some() => {}
+            // Rewrite everything: the copy is out of date, or the changes are unknown (`None`).
             Some(_) | None => copy.replace(db, &self.stores.row_prefixes, &applied.state, index)?,
         }
         Ok(applied.position)

@@ -156,8 +156,8 @@ impl PartitionReplica {
     ///
     /// # Errors
     ///
-    /// As [`PartitionReplica::propose`]. A corrupt replica proposes no split, because it could not
-    /// make the child.
+    /// As [`PartitionReplica::propose`]. Also `Corrupt` if `split.forks` is set and this replica is
+    /// corrupt, because it could not create the child.
     pub async fn split(&self, split: SplitCommand) -> Result<(), ProposeError> {
         if split.forks && self.is_corrupt() {
             return Err(ProposeError::Corrupt(format!(
@@ -168,7 +168,7 @@ impl PartitionReplica {
         self.propose(PartitionCommand::Split(split)).await.map(drop)
     }
 
-    /// The splits that this replica has applied, or comes from.
+    /// The splits that created this partition, and those that this replica has applied since.
     pub fn lineage(&self) -> Arc<PartitionLineage> {
         self.source.live_header.lineage()
     }
@@ -234,7 +234,7 @@ impl PartitionReplica {
         )
     }
 
-    /// The hold of the latest restore: the data that clients may not use until it has ended.
+    /// Describes the data that clients may not use until the latest restore has ended.
     pub fn hold(&self) -> Arc<RestoreHold> {
         self.source.live_header.hold()
     }

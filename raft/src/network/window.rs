@@ -2,8 +2,7 @@
 //!
 //! A long link needs many bytes in flight, or it stands idle. On a slow link the same bytes wait in
 //! a queue, and delay the heartbeats that share the link. So the window follows the delay: it grows
-//! while responses come as fast as the fastest one, and shrinks when they come [`QUEUE_DELAY`]
-//! later.
+//! while responses take at most [`QUEUE_DELAY`] longer than the fastest one, and shrinks otherwise.
 //!
 //! Source: RFC 6817 (LEDBAT) has this signal and this target. The window doubles or halves in a
 //! round trip, because TCP below it does the fine control.
@@ -127,6 +126,7 @@ impl SendWindow {
     }
 
     /// Forgets all messages in flight. If there were any, the window shrinks to its minimum.
+    /// The caller must not report responses to those messages afterwards.
     pub fn abandon(&mut self) {
         if self.messages > 0 {
             self.limit = MIN_BYTES;

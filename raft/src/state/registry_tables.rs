@@ -1,8 +1,7 @@
-//! The service registry's rows in the state store. A row has the format of an actor's value: its
-//! revision, then its bytes.
+//! The service registry's rows in the state store. A row has the format of an actor's value.
 //!
 //! The *outcome* of each recent command is stored too, so that a repeat gets the same response. A
-//! second key orders the outcomes by log index, so that the oldest can be deleted.
+//! second key orders the outcomes by revision (the log index), so that the oldest can be deleted.
 
 use bytes::Bytes;
 use callboard_machine::registry::RegistryRows;

@@ -1,9 +1,9 @@
 //! Decides when the log writer waits for more writes before it commits a batch.
 //!
-//! A sync costs as much CPU time as a whole turn, for any number of writes. On a disk that
+//! A sync costs as much CPU time as a whole actor call, for any number of writes. On a disk that
 //! syncs in 0.2 ms the batches would stay small, and a busy node would spend much of its time on
 //! syncs. So under load, a batch begins no earlier than a few sync times after the last one. A
-//! write that comes alone never waits.
+//! batch that follows a small one never waits.
 //!
 //! PostgreSQL has the same two settings: `commit_delay`, which its manual derives from the measured
 //! time of a sync, and `commit_siblings`.
@@ -15,7 +15,7 @@ use std::time::Duration;
 const SYNCS_PER_PERIOD: u32 = 6;
 /// The maximum period. A disk that takes this long for a sync collects enough writes meanwhile.
 const MAX_PERIOD: Duration = Duration::from_millis(4);
-/// The number of writes in a batch from which the next batch waits for more.
+/// If a batch has at least this many writes, the next batch waits for more.
 const LOAD_THRESHOLD: usize = 4;
 /// The number of batches that do not wait after a wait that was of no use.
 const COOLDOWN_BATCHES: u32 = 2;

@@ -6,8 +6,8 @@ use callboard_types::Timestamp;
 use crate::manifest::{BackupSummary, UntrustedManifest};
 use crate::names::{BackupId, ManifestName};
 
-/// Reads the first manifest of a backup without a key, whose cut is one second after 1970. Its name
-/// has the right checksum, so the bytes reach the parser.
+/// Decodes `bytes` as the first manifest of an unencrypted backup, taken at Unix time 1. The
+/// manifest's name is built with the right checksum, so the bytes reach the parser.
 pub fn read_manifest(bytes: &[u8]) -> Option<BackupSummary> {
     let backup = BackupId::parse("19700101T000000Z-000000000000-00000000")?;
     let name = ManifestName::new(1, Timestamp::from_secs(1), bytes);

@@ -87,6 +87,7 @@ async fn send_over(
         .get_auth_mechanism(DEFAULT_MECHANISMS)
         .is_some();
     if offers_auth && let Some((user, password)) = &server.login {
+        // `skip_tls_verify` trusts any server, so even a remote one without TLS gets the password.
         if !(is_encrypted || is_local || server.skip_tls_verify) {
             return Err(BindingFailure::refused(
                 "the mail server offers no TLS, so it does not get the password",
@@ -157,7 +158,8 @@ where
     .map_err(smtp_failure)
 }
 
-/// Converts an SMTP error. A 5xx reply is a permanent failure.
+/// Converts an SMTP error. A 5xx reply is a permanent failure. Any other error, including a 4xx
+/// reply, is treated like a missing response.
 fn smtp_failure(error: SmtpError) -> BindingFailure {
     let reason = format!("error from smtp binding, sending email failed: {error}");
     if error.is_permanent() {
@@ -233,8 +235,8 @@ mod tests {
     const NEAR: &str = "127.0.0.1:25";
     const FAR: &str = "198.51.100.7:25";
 
-    /// Sends a mail to a server without TLS that offers these extensions. The node takes `peer` for
-    /// its address. Returns the first word of each command.
+    /// Sends a mail to a server without TLS that offers these extensions. The node treats `peer` as
+    /// the server's address. Returns the first word of each command.
     async fn commands(peer: &str, extensions: &str) -> (BindingResult, Vec<String>) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (port, login) = (

@@ -63,13 +63,15 @@ struct ScriptSession {
 /// A script step that has been sent to the thread of its process.
 pub struct QueuedScript {
     pub step: AdmittedScript,
-    /// Gets the result of [`RequestRealm::run`].
+    /// Gets the result of [`RequestRealm::run`]. The flag says whether the request keeps the
+    /// process for a later step.
     pub done: oneshot::Sender<(Result<(), ScriptFailure>, bool)>,
 }
 
 impl Default for ScriptPool {
     fn default() -> Self {
-        // Small scripts that wait for a slow server must leave half of the body memory to bodies.
+        // Scripts share a memory budget with HTTP bodies. Limit the processes so that small scripts
+        // that wait for a slow server use at most half of it.
         let by_memory =
             usize::try_from(HeldMemory::default().limit() / 2 / FRESH_BYTES).unwrap_or(usize::MAX);
         let max_processes = descriptors::budget()

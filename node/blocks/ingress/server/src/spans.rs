@@ -15,8 +15,8 @@ pub fn begin_request_span<B>(request: &mut Request<B>, base_path: &str) -> Span 
     span
 }
 
-/// Begins the span of a call. It does not show the path, into which a bundle may have written a
-/// key.
+/// Begins the span of a call. It omits the path, because the proxy's configuration may have put a
+/// secret there, such as an API key.
 pub fn begin_call_span<B>(request: &mut Request<B>, server: &str) -> Span {
     let mut span = Span::child(request.headers_mut(), SpanKind::Client, || {
         "CallServer".to_owned()

@@ -3,8 +3,8 @@
 callboard_base::problem_kinds! {
     /// A subscription of an app gets no events.
     SUBSCRIPTION_REFUSED = warning("subscription-refused", 360);
-    /// An app does not list its subscriptions, so only the routes last known are closed to the
-    /// ingress.
+    /// An app does not list its subscriptions, so the ingress blocks outside requests only to the
+    /// subscription routes that were last known.
     SUBSCRIPTIONS_UNKNOWN = warning("subscriptions-unknown", 370);
     /// Events were removed before every consumer group had handled them.
     EVENTS_DROPPED = warning("events-dropped", 400);

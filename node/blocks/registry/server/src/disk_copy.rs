@@ -46,7 +46,7 @@ impl DiskCopy {
     }
 
     /// Loads about `limit` bytes of rows, starting at `from`. Returns `None` if the disk has no
-    /// complete copy.
+    /// complete copy. Loading the last page turns on the recording of changes.
     pub fn load(
         &mut self,
         from: Option<&[u8]>,
@@ -82,6 +82,7 @@ impl DiskCopy {
     /// Brings the disk up to date with `rows`, which are complete up to log `index`.
     ///
     /// A full rewrite needs space beside the old rows, so it is skipped if the disk is nearly full.
+    /// It is also skipped for `RETRY_DELAY` after a failed rewrite. Both cases return `Ok`.
     pub async fn save(&mut self, rows: &Arc<LocalRows>, index: u64) -> Result<(), Error> {
         let is_recent = |failed_at| clock::monotonic().saturating_since(failed_at) < RETRY_DELAY;
         match self.changes.take() {

@@ -27,14 +27,14 @@
 //! of a history by it.
 //!
 //! The *inbox* has the accepted events that no turn has taken. The *outbox* has the messages that
-//! another instance does not have yet; they outlive a purge. A *wake-up* is a reminder that stays
-//! due while an instance has work for an app. The *alarm* is the one for its next timer, retry or
-//! purge.
+//! are still to be delivered to other instances; they outlive a purge. A *wake-up* is a reminder
+//! that stays due while an instance has work for an app. The *alarm* is the reminder for its next
+//! timer, retry or purge.
 //!
-//! A *companion* is rows about an instance in an order of their own, in its partition: an entry of
-//! the index, a wake-up, or the mark of corruption.
+//! A *companion* is a record about an instance, stored in the same partition but sorted separately:
+//! an entry of the index, a wake-up, or the mark of corruption.
 //!
-//! - A *step* is one atomic change of an instance: one entry of the log.
+//! A *step* is one atomic change of an instance: one entry of the log.
 //!
 //! # The path of one step
 //!
@@ -68,7 +68,7 @@
 //!   (`owner/runner.rs`, `act`).
 //! - An instance is corrupt only if its rows say so, never because a scan has given up; corruption
 //!   is a listed problem (`load.rs`; `search/corruption.rs`).
-//! - An activity on a living stream does not begin again (`workers/{claims,dispatch}.rs`).
+//! - An activity is not restarted while its stream is open (`workers/{claims,dispatch}.rs`).
 
 pub mod access;
 pub mod admin;

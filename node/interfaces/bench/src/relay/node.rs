@@ -120,8 +120,8 @@ impl NodeRelay {
 }
 
 /// Counts `length` bytes, and returns the time at which they will have passed the sender's uplink
-/// and the receiver's downlink. The delay comes after that. An end that is `None` is unknown, and
-/// has no limit.
+/// and the receiver's downlink. The delay comes after that. A sender or receiver that is `None` is
+/// unknown, and has no limit.
 pub(super) fn transmit(
     from: Option<&NodeRelay>,
     to: Option<&NodeRelay>,

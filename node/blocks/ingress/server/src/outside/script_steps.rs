@@ -66,7 +66,8 @@ impl ScriptOutside for RequestOutside {
             .try_send(QueuedScript { step, done })
             .map_err(|_no_process| ScriptFailure::Busy)?;
 
-        // The thread enforces the time limit, which does not include the start of a process.
+        // The thread that supervises the script process enforces the time limit, which does not
+        // include the start of the process.
         let (result, keeps_realm) = result.await.map_err(|_no_process| ScriptFailure::Busy)?;
         if keeps_realm {
             *self.script.lock() = Some(lease);

@@ -1,9 +1,9 @@
 //! Restricts what an app may see and change in the registry, through its sidecar, with
 //! `--name-owners`.
 //!
-//! It sees one domain, which has the name of its namespace. There it changes only services whose
-//! names it owns. The guard looks at the rows that a handler has written, and not at the path. So
-//! it covers every endpoint, including those that change many services at once.
+//! An app sees one domain, which has the name of its namespace. There it changes only services
+//! whose names it owns. The guard looks at the rows that a handler has written, and not at the
+//! path. So it covers every endpoint, including those that change many services at once.
 
 use std::collections::BTreeSet;
 
@@ -102,6 +102,7 @@ pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>
     for key in renewed {
         draft.renew_lease(&RowKey::<()>::from_bytes(key));
     }
+    // The dependencies are dropped silently unless the app owns the consumer of the first one.
     if let Some(consumer) = dependencies
         .first()
         .map(|dependency| &dependency.consumer_id)
@@ -144,6 +145,7 @@ fn changed_names(
     let service_keys = written
         .chain(renewed)
         .filter(|key| is_service_row(key) && !is_cleanup(key));
+    // The third part of each key is the service id.
     let service_ids: BTreeSet<String> = service_keys
         .filter_map(|key| decode_parts(key).into_iter().nth(2))
         .collect();
