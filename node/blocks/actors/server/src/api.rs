@@ -24,7 +24,6 @@ use callboard_handler::{DaprApi, HandlerFuture, UnaryCall};
 use callboard_http::body::Body;
 use callboard_http::error::ApiError;
 use callboard_telemetry::metrics::Metrics;
-use futures_util::TryFutureExt;
 
 pub use context::ActorApi;
 pub(crate) use grpc::decode_failure_policy;
@@ -37,7 +36,10 @@ impl DaprApi for ActorApi {
     type Method = ActorRpc;
 
     fn serve_http(&self, route: ActorRoute, request: Request<Body>) -> HandlerFuture<'_> {
-        Box::pin(http::handle(self, route, request).unwrap_or_else(ApiError::into_response))
+        Box::pin(async move {
+            let result = http::handle(self, route, request).await;
+            result.unwrap_or_else(ApiError::into_response)
+        })
     }
 
     fn serve_grpc<'a>(&'a self, method: ActorRpc, call: UnaryCall<'a>) -> HandlerFuture<'a> {

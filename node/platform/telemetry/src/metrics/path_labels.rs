@@ -169,9 +169,8 @@ impl LabelValues {
 /// Removes ids and keys from a path of the Dapr API. Any other path is returned borrowed.
 fn strip_ids(path: &str) -> Cow<'_, str> {
     let names = path.strip_prefix('/').unwrap_or(path);
-    let parts: SmallVec<[&str; 6]> = names.splitn(6, ['/']).collect();
 
-    match parts[..] {
+    match split_segments(names)[..] {
         // Requests from a node to its app. Dapr's dashboards expect them without the first slash.
         ["actors", actor_type, id, ..] => {
             let rest = &names["actors//".len() + actor_type.len() + id.len()..];
@@ -201,6 +200,21 @@ fn strip_ids(path: &str) -> Cow<'_, str> {
         }
         _ => path.into(),
     }
+}
+
+/// Splits a path into at most six parts, like `splitn`. Every call of an actor does this twice, and
+/// a scan of the bytes is cheaper than a search for each short segment.
+fn split_segments(path: &str) -> SmallVec<[&str; 6]> {
+    let mut segments = SmallVec::new();
+    let mut rest = path;
+    while segments.len() < 5
+        && let Some(slash) = rest.bytes().position(|byte| byte == b'/')
+    {
+        segments.push(&rest[..slash]);
+        rest = &rest[slash + 1..];
+    }
+    segments.push(rest);
+    segments
 }
 
 #[cfg(test)]

@@ -167,7 +167,8 @@ pub fn check(kind: NameKind, name: &str) -> Result<(), Error> {
         });
     }
 
-    if name.contains(['#', '?', '\0', '/', '\\']) {
+    let is_forbidden = |byte| matches!(byte, b'#' | b'?' | b'\0' | b'/' | b'\\');
+    if name.bytes().any(is_forbidden) {
         return Err(Error::Forbidden {
             kind,
             name: excerpt(),
