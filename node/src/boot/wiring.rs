@@ -116,18 +116,15 @@ fn start_parts(
     let handlers = backup.serve_peers(handlers);
     let handlers = pubsub.serve_peers(handlers);
     let handlers = workflows.serve_peers(handlers);
-    let handlers = configuration_stores::register_handlers(
-        handlers,
-        resources.clone(),
-        config.namespace.clone(),
-    );
-    let handlers = app_inventory::register_handlers(
+    let handlers =
+        configuration_stores::serve_peers(handlers, resources.clone(), config.namespace.clone());
+    let handlers = app_inventory::serve_peers(
         handlers,
         config.clone(),
         resources.clone(),
         pubsub.subscriber(),
     );
-    let handlers = statistics::register_handlers(handlers, app.stats());
+    let handlers = statistics::serve_peers(handlers, app.stats());
     let kubernetes = config.secrets.kubernetes.clone();
     let handlers = pod_cache.clone().serve_peers(handlers, kubernetes, tasks);
 

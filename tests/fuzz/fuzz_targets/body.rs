@@ -18,6 +18,6 @@ macro_rules! chosen {
     };
 }
 
-static BODY_BYTES: LazyLock<fn(&[u8])> = LazyLock::new(|| with_every_body!(chosen));
+static BODY: LazyLock<fn(&[u8])> = LazyLock::new(|| with_every_body!(chosen));
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| BODY_BYTES(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| BODY(data));

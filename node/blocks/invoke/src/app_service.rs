@@ -6,7 +6,7 @@
 use callboard_app::caller::CALLER_APP_ID;
 use callboard_http::body::Body;
 use callboard_http::{internal_headers, tunnel};
-use callboard_network::peer::{INVOKE_PATH, PeerRequests};
+use callboard_network::peer::{INVOKE_PATH, InvocationHandler};
 use futures_util::future::BoxFuture;
 use http::header::HeaderValue;
 use http::{Request, Response, StatusCode, Uri};
@@ -26,7 +26,7 @@ pub struct AppService {
     pub max_body_bytes: u64,
 }
 
-impl PeerRequests for AppService {
+impl InvocationHandler for AppService {
     fn serve(
         &self,
         mut request: Request<Incoming>,

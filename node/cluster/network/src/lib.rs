@@ -10,9 +10,12 @@
 //! | [`mtls`] | the certificates of links, and join tokens |
 //! | [`meta`] | commands for the meta group and a copy of its state, on any node |
 //! | [`known_cluster`] | gossip, the meta state and the links at one moment |
-//! | [`node_client`] | the small interface through which actors and the registry call other nodes |
+//! | [`node_client`] | the small interface through which the building blocks call other nodes |
 //! | [`queries`] | queries all nodes for what they have in memory, and gathers their responses |
 //! | [`block_context`] | the handles from which a building block assembles itself |
+//!
+//! Each call is a [`PeerRequest`](peer::PeerRequest). Only the messages of Raft and the streamed
+//! invocations of apps have formats of their own.
 //!
 //! Addresses and gossip are hints. The replicated logs decide which nodes are members, and which
 //! node owns a partition.

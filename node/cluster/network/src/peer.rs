@@ -114,7 +114,7 @@ pub use paths::LinkRoute;
 use processes::LinkedProcesses;
 pub use reach::PeerReach;
 use remote::{OutgoingCall, RemoteNodes};
-pub use requests::{INVOKE_PATH, PeerRequests, RequestCaller, caller};
+pub use requests::{INVOKE_PATH, InvocationHandler, RequestCaller, caller};
 use server::LinkAcceptor;
 pub use server::OtherUserCheck;
 use tokio::sync::watch;
@@ -258,9 +258,24 @@ impl NodeLinks {
         request: &R,
         timeout: Duration,
     ) -> Result<R::Response, PeerError> {
+        let (_peer, response) = self.identify_and_request(address, request, timeout).await?;
+        Ok(response)
+    }
+
+    /// Sends a request to the node at `address`, and also returns which node has responded.
+    ///
+    /// # Errors
+    ///
+    /// As [`NodeLinks::request`].
+    pub async fn identify_and_request<R: PeerRequest<L>, L>(
+        &self,
+        address: &str,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<(PeerId, R::Response), PeerError> {
         let (kind, body) = encode_request::<R, L>(request);
-        let (_, body) = self.call_address(address, kind, body, timeout).await?;
-        decode_response::<R, L>(body)
+        let (peer, body) = self.call_address(address, kind, body, timeout).await?;
+        Ok((peer, decode_response::<R, L>(body)?))
     }
 
     /// Calls another node and waits for its response, at most for `timeout`.
@@ -436,7 +451,7 @@ impl NodeLinks {
     }
 
     /// Routes HTTP requests of other nodes under [`INVOKE_PATH`] to `requests`.
-    pub fn serve_requests(&self, requests: Arc<dyn PeerRequests>) {
+    pub fn serve_requests(&self, requests: Arc<dyn InvocationHandler>) {
         self.inner.acceptor.set_request_handler(requests);
     }
 

@@ -26,6 +26,7 @@ use callboard_workflow_server::api::WorkflowApi;
 use futures_util::future::BoxFuture;
 use http::request::Parts;
 use http::{Extensions, Method, Request};
+use prometheus::proto::MetricFamily;
 
 use crate::context::{BuildingBlocks, NodeContext};
 
@@ -228,5 +229,24 @@ impl DaprApis {
             configuration: ConfigurationApi::new(state, node.cluster.queries.clone()),
             locks: LockApi::new(context.clone(), actors.clone()),
         }
+    }
+
+    /// Returns the metrics that the blocks compute at each scrape.
+    ///
+    /// Those about partitions come from `owning`: the blocks of the shared store while this process
+    /// holds it, and otherwise the same as `local`.
+    pub(crate) fn computed_metrics(
+        &self,
+        local: &BuildingBlocks,
+        owning: &BuildingBlocks,
+    ) -> Vec<MetricFamily> {
+        let mut families = self.actors.computed_metrics(owning.actors.owners());
+        families.extend(self.pubsub.computed_metrics(&owning.pubsub.broker));
+        families.extend(owning.workflows.computed_metrics());
+        families.extend(local.registry.computed_metrics());
+        if let Some(backup) = &local.backup.continuous {
+            families.extend(backup.computed_metrics());
+        }
+        families
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct AppInventory {
 
 /// Registers this node's handlers for both queries. They respond even before `subscriber` has
 /// started.
-pub fn register_handlers(
+pub fn serve_peers(
     handlers: PeerHandlers,
     config: Arc<Config>,
     resources: Arc<LiveResources>,

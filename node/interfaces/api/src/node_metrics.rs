@@ -10,7 +10,6 @@ mod network;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use callboard_backup::continuous_backup::ContinuousBackup;
 use callboard_cluster::ClusterMember;
 use callboard_cluster::shared_store::SharedStore;
 use callboard_resources::ResourceMetadata;
@@ -52,15 +51,13 @@ pub fn register(metrics: &Metrics, node: &Arc<NodeContext>, apis: &Arc<DaprApis>
         let gossip = gossip_metrics(&node.cluster.gossip);
         let certificate = certificate_metrics(node.cluster.joined.local.peers.secured().as_ref());
         [
-            store_and_actor_metrics(&node, &apis),
+            store_and_block_metrics(&node, &apis),
             node_gauges(&node),
-            backup_metrics(&node),
             links,
             certificate,
             gossip,
             policies,
             resource_metrics(&node),
-            node.blocks.registry.computed_metrics(),
         ]
         .concat()
     });
@@ -68,7 +65,7 @@ pub fn register(metrics: &Metrics, node: &Arc<NodeContext>, apis: &Arc<DaprApis>
 
 /// Returns the metrics of the shared store and its actors while this process has it open, else of
 /// the node's own store.
-fn store_and_actor_metrics(node: &NodeContext, apis: &DaprApis) -> Vec<MetricFamily> {
+fn store_and_block_metrics(node: &NodeContext, apis: &DaprApis) -> Vec<MetricFamily> {
     let store = node.shared.as_ref().and_then(SharedStore::node);
     let store_blocks = node.store_blocks.borrow().upgrade();
     let (member, blocks) = match (store.as_ref(), store_blocks.as_deref()) {
@@ -81,9 +78,7 @@ fn store_and_actor_metrics(node: &NodeContext, apis: &DaprApis) -> Vec<MetricFam
         log_metrics(member),
         replica_metrics(&member.joined.groups().statuses(), owners),
         health_metrics(member),
-        apis.actors.computed_metrics(owners),
-        apis.pubsub.computed_metrics(&blocks.pubsub.broker),
-        blocks.workflows.computed_metrics(),
+        apis.computed_metrics(&node.blocks, blocks),
     ]
     .concat()
 }
@@ -149,12 +144,6 @@ fn node_gauges(node: &NodeContext) -> Vec<MetricFamily> {
     gauges
         .map(|(name, help, value)| computed(GAUGE, name, help, value))
         .into()
-}
-
-/// Returns the age of the last backup. A node without `--backup-to` has no sample.
-fn backup_metrics(node: &NodeContext) -> Vec<MetricFamily> {
-    let backup = node.blocks.backup.continuous.as_ref();
-    backup.map_or_else(Vec::new, ContinuousBackup::computed_metrics)
 }
 
 /// Returns the metrics of the resource files that the node has read.

@@ -99,7 +99,7 @@ struct KeepTracesQuery {
 callboard_network::declare_calls! { "keep-traces": KeepTracesQuery => (); }
 
 /// Registers this node's handlers for the statistics queries.
-pub fn register_handlers(handlers: PeerHandlers, stats: &CallStats) -> PeerHandlers {
+pub fn serve_peers(handlers: PeerHandlers, stats: &CallStats) -> PeerHandlers {
     // Each handler owns a clone.
     let [counts, turns, notable, steps, retention, running] = [(); 6].map(|()| stats.clone());
 

@@ -31,7 +31,7 @@ pub struct DefinedStore {
 }
 
 /// Registers this node's handler for the query. `namespace` is the namespace of its app.
-pub fn register_handlers(
+pub fn serve_peers(
     handlers: PeerHandlers,
     resources: Arc<LiveResources>,
     namespace: String,

@@ -10,7 +10,7 @@ use crate::mtls::SpiffeId;
 
 /// Serves HTTP requests of other nodes that are not calls. Their bodies are streamed in both
 /// directions.
-pub trait PeerRequests: Send + Sync + 'static {
+pub trait InvocationHandler: Send + Sync + 'static {
     /// Handles one request. [`caller`] says which app has sent it.
     fn serve(
         &self,

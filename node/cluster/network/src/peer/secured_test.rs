@@ -147,7 +147,7 @@ async fn links_survive_a_change_of_keys_and_end_after_a_second_missed_one() {
 /// Records the caller of each request.
 struct Noting(Mutex<Vec<RequestCaller>>);
 
-impl PeerRequests for Noting {
+impl InvocationHandler for Noting {
     fn serve(
         &self,
         request: http::Request<Incoming>,
@@ -292,7 +292,7 @@ struct Holding {
     released: CancellationToken,
 }
 
-impl PeerRequests for Holding {
+impl InvocationHandler for Holding {
     fn serve(
         &self,
         request: http::Request<Incoming>,

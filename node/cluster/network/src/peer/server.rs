@@ -44,7 +44,7 @@ use super::handshake::{self, AcceptedStream, DiallerAuth, RefusedDialler};
 use super::hello::{self, GenerationSeen, HelloRefusal, NodeIdentity, PeerIntroduction};
 use super::http2::{self, DiallerLimits, KeepAlive};
 use super::processes::{LinkedProcesses, ProcessLink};
-use super::requests::{INVOKE_PATH, PeerRequests, RequestCaller};
+use super::requests::{INVOKE_PATH, InvocationHandler, RequestCaller};
 use super::session::{PeerSession, SessionOutbound};
 use super::traffic::{OpenRequest, RequestTraffic};
 use super::tunnels::{self, CarrierLink, PeerTunnels};
@@ -91,7 +91,7 @@ pub(super) struct LinkAcceptor {
     /// Refused peers, by id or by IP address, with the reason.
     refused_peers: Arc<Mutex<HashSet<(String, String)>>>,
     refused_connections: Arc<Semaphore>,
-    requests: Arc<OnceLock<Arc<dyn PeerRequests>>>,
+    requests: Arc<OnceLock<Arc<dyn InvocationHandler>>>,
 }
 
 impl LinkAcceptor {
@@ -136,7 +136,7 @@ impl LinkAcceptor {
     }
 
     /// Sets the handler for requests under [`INVOKE_PATH`].
-    pub fn set_request_handler(&self, requests: Arc<dyn PeerRequests>) {
+    pub fn set_request_handler(&self, requests: Arc<dyn InvocationHandler>) {
         // This is set once, when the node starts.
         let _ = self.requests.set(requests);
     }

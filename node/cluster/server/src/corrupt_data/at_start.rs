@@ -9,17 +9,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use bytes::Bytes;
 use callboard_base::problems::ProblemCatalog;
 use callboard_base::tasks::ShutdownSignal;
-use callboard_network::peer::{Kind, NodeIdentity, NodeLinks};
+use callboard_network::peer::{NodeIdentity, NodeLinks, PeerId, PeerRequest, StoredBody};
 use callboard_os::checksum::CorruptFile;
 use callboard_os::small_files::write_line;
 use callboard_proto::calls as wire;
-use callboard_raft::{MetaUpdate, StartError, Storable};
+use callboard_raft::StartError;
 use callboard_types::{ClusterId, NodeId};
 use futures_util::future::join_all;
-use prost::Message;
 
 use super::redundancy::{DrainStage, can_spare, have_applied};
 use super::reset_files::{
@@ -165,33 +163,18 @@ async fn others_have_everything(
 /// Fetches the latest meta state and the other nodes' reports, and returns whether `node` can be
 /// spared.
 async fn check_redundancy(membership: &FormerMembership, node: NodeId, peers: &NodeLinks) -> bool {
-    let call_all = async |kind, body: Vec<u8>| {
-        let body = Bytes::from(body);
-        let calls = membership
-            .others
-            .iter()
-            .map(|address| peers.call_address(address, kind, body.clone(), RESPONSE_TIMEOUT));
-        join_all(calls)
-            .await
-            .into_iter()
-            .flatten()
-            .collect::<Vec<_>>()
-    };
-
-    let states = call_all(Kind::Meta, wire::MetaFollow::default().encode_to_vec()).await;
-    let states = states.iter().filter_map(|(_, response)| {
-        MetaUpdate::decode(response)
-            .ok()
-            .map(MetaUpdate::into_state)
-    });
+    let states = request_all(peers, &membership.others, wire::MetaFollow::default()).await;
+    let states = states
+        .into_iter()
+        .map(|(_, StoredBody(update))| update.into_state());
     let Some((_, state)) = states.max_by_key(|(index, _)| *index) else {
         return false;
     };
 
-    let responses = call_all(Kind::Admin, Vec::new()).await.into_iter();
+    let responses = request_all(peers, &membership.others, wire::ReportQuery::default()).await;
     let reports = responses
-        .filter_map(|(peer, response)| {
-            let report = wire::Report::decode(response).ok()?;
+        .into_iter()
+        .filter_map(|(peer, report)| {
             // The base catalogue suffices: no problem of a building block affects this decision.
             let report = status_report::decode(report, ProblemCatalog::BASE).ok()?;
             Some((peer.node, report))
@@ -200,4 +183,16 @@ async fn check_redundancy(membership: &FormerMembership, node: NodeId, peers: &N
 
     have_applied(&membership.applied, &reports)
         && can_spare(&state, node, &reports, DrainStage::Moved)
+}
+
+/// Sends a request to each address, and returns the responses that arrive in time.
+async fn request_all<R: PeerRequest>(
+    peers: &NodeLinks,
+    addresses: &[String],
+    request: R,
+) -> Vec<(PeerId, R::Response)> {
+    let calls = addresses
+        .iter()
+        .map(|address| peers.identify_and_request::<R, ()>(address, &request, RESPONSE_TIMEOUT));
+    join_all(calls).await.into_iter().flatten().collect()
 }
