@@ -24,7 +24,7 @@ help: ## this list
 	@echo
 	@echo "  A goal installs what it lacks, and names it first: Debian packages with apt-get, most tools into ~/.cache/callboard."
 	@echo
-	@echo "  The first build of a machine takes 16 minutes on two cores; 4 of them are for RocksDB."
+	@echo "  The first build of a machine takes 15 to 30 minutes on two cores; a fifth of that is for RocksDB."
 
 tools:
 	@.ci/packages python3
@@ -38,7 +38,7 @@ install: build ## the optimised binary and its benchmark, into cargo's bin folde
 	@install -v -D -t "$(BIN)" $(RELEASE) $(RELEASE)-bench
 
 build: tools ## the optimised binary and its benchmark, in the target folder's release/
-	@echo "compiling the optimised binary: the first time, about 20 minutes on two cores"
+	@echo "compiling the optimised binary: the first time, 20 to 60 minutes on two cores"
 	@$(PROGRESS) cargo build --locked --release -p callboard -p callboard-bench
 	@echo "built: $(RELEASE)"
 
