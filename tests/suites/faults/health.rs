@@ -86,9 +86,10 @@ async fn a_node_whose_disk_hangs_says_so_and_gives_its_partitions_away() {
     );
 }
 
+/// A node that stalls for a second loses its partitions, which rightly fails a call in flight.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
-async fn slow_disks_on_all_nodes_are_seen_without_load_and_fail_no_call() {
+async fn slow_disks_on_all_nodes_are_seen_without_load_and_fail_no_call_on_a_quiet_machine() {
     let (cluster, shims) = recorded().await;
     let slow: Vec<_> = shims.lock().iter().map(|shim| shim.slow()).collect();
     for file in &slow {
