@@ -54,7 +54,7 @@ struct WorkflowAccessQuery {
 callboard_network::declare_calls! { "workflow-access": WorkflowAccessQuery => Option<bool>; }
 
 impl WorkflowAccess {
-    /// Creates a checker. The queried nodes must have called [`register_handler`].
+    /// Creates a checker. The queried nodes must have called `register_handler`.
     pub fn new(queries: NodeQueryClient) -> Self {
         Self { queries }
     }
