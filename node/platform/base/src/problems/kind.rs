@@ -2,7 +2,7 @@
 
 /// Declares a constant for each kind of problem, and `ALL`, which lists them.
 ///
-/// A line calls a constructor of [`ProblemKind`](crate::problems::ProblemKind) with name and rank,
+/// A line calls a constructor of [`ProblemKind`] with name and rank,
 /// as in `NO_HOST = warning("no-host", 150).cluster_wide();`.
 #[macro_export]
 macro_rules! problem_kinds {
