@@ -88,10 +88,7 @@ impl TargetEscaper {
             }
             Chunk(remaining) => (remaining, ChunkEnd),
             RequestLine | Header(_) | ChunkSize | ChunkEnd | BodyEnd => {
-                let length = input
-                    .iter()
-                    .position(|byte| *byte == b'\n')
-                    .map_or(input.len(), |end| end + 1);
+                let length = memchr::memchr(b'\n', input).map_or(input.len(), |end| end + 1);
                 return (length, self.take_line(&input[..length]));
             }
         };
