@@ -1,6 +1,6 @@
 //! Conversion between the types of the program and the records that it stores.
 //!
-//! A record is a `callboard_proto::disk` message behind the version byte of the storage codec.
+//! A record is a `callboard_proto::disk` message after the version byte of the storage codec.
 //! Messages between nodes are built in the same way from `callboard_proto::raft`. Decoding is
 //! strict: a message without a field that it needs is [`Error::Corrupt`]; no default takes its
 //! place. Encoding cannot fail.

@@ -123,7 +123,7 @@ const EXPIRY: u8 = 1;
 /// The row of one state key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredValue {
-    /// The instant from which the value is invisible, or `None` if it does not expire.
+    /// The instant at which the value becomes invisible, or `None` if it does not expire.
     pub expires_at: Option<Timestamp>,
     /// Log index of the entry that wrote the row. 0 in rows of the first version.
     pub revision: u64,

@@ -14,7 +14,7 @@
 //! | state, [`StateTable::System`] | row prefix, 1..=5 | applied, membership, ownership, clock, snapshot |
 //! | | row prefix, 6, counter u8 | a counter |
 //! | | row prefix, 7 or (12, generation u64), namespace, type, id | the last write of an actor |
-//! | | row prefix, 8, index u64, position u32 | a firing that was given up by its failure policy |
+//! | | row prefix, 8, index u64, position u32 | a firing that was abandoned by its failure policy |
 //! | | row prefix, 9, table u8, key | a row of the meta group |
 //! | | row prefix, 10, id u128 | the outcome of a command of the registry |
 //! | | row prefix, 11, index u64 | the id of that command, the oldest first |
@@ -427,7 +427,7 @@ pub fn snapshot(row_prefix: u64) -> Bytes {
 /// A counter that is stored beside the rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RowCounter {
-    /// Number of stored firings that were given up by their failure policy.
+    /// Number of stored firings that were abandoned by their failure policy.
     DroppedFirings,
     /// The amount by which the revisions of a partition's values are above their log indexes.
     RevisionOffset,
@@ -469,7 +469,7 @@ pub fn last_writes_before(row_prefix: u64, generation: u64) -> [Range<Bytes>; 2]
     ]
 }
 
-/// The key of a firing that was given up by its failure policy. The oldest sorts first.
+/// The key of a firing that was abandoned by its failure policy. The oldest sorts first.
 pub fn dropped_firing(row_prefix: u64, index: u64, position: u32) -> Bytes {
     under_prefix(row_prefix)
         .u8(DROPPED_FIRING)
@@ -478,7 +478,7 @@ pub fn dropped_firing(row_prefix: u64, index: u64, position: u32) -> Bytes {
         .finish()
 }
 
-/// The key range of all firings that were given up, the oldest first.
+/// The key range of all firings that were abandoned, the oldest first.
 pub fn dropped_firings_range(row_prefix: u64) -> Range<Bytes> {
     under_prefix(row_prefix).u8(DROPPED_FIRING).range()
 }

@@ -41,8 +41,9 @@ pub fn is_reserved(partition_key: &str) -> bool {
     [HISTORY_BUCKET, LOCK_BUCKET].contains(&partition_key)
 }
 
-/// The key of the row that marks a store as [`PartitionBy::Key`]. It lies in the bucket without a
-/// partition key, which such a store does not use otherwise. No key of an app has these two bars.
+/// The key of the row that marks a store as [`PartitionBy::Key`]. It is stored in the bucket
+/// without a partition key, which such a store does not use otherwise. No key of an app has these
+/// two bars.
 pub const BY_KEY_MARK: &str = "||partitionBy";
 /// The value of that row, as JSON.
 pub const BY_KEY_VALUE: &[u8] = b"\"key\"";

@@ -47,7 +47,7 @@ pub const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// The maximum size of all responses that one actor keeps with its idempotency keys.
 pub const MAX_KEPT_RESPONSE_BYTES: u64 = 256 << 20;
 
-/// The maximum number of dropped firings (of reminders, given up by their failure policy) that are
+/// The maximum number of dropped firings (of reminders, abandoned by their failure policy) that are
 /// kept per partition; after that the oldest is removed.
 pub const MAX_DROPPED_FIRINGS: u64 = 1_024;
 /// The maximum size of the reason kept with a dropped firing or a parked event; a longer one is

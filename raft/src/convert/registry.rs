@@ -34,6 +34,9 @@ pub enum RegistryUpdate {
     },
     /// The rows from the requested key on, up to `next`, as they are at this log index or a little
     /// later. `next` is `None` after the last row.
+    ///
+    /// Newer rows are safe: the follower then applies the commands after `index`, and those never
+    /// replace a newer row.
     Copy {
         /// The log index after which the follower requests commands once it has all rows.
         index: u64,

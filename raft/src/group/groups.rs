@@ -458,8 +458,8 @@ impl Groups {
         compacting.await.map_err(|_| Error::Stopped)
     }
 
-    /// Flushes the state of all groups and purges their logs behind it, without waiting for the
-    /// next round.
+    /// Flushes the state of all groups and purges their logs up to the flushed entries, without
+    /// waiting for the next round.
     ///
     /// # Errors
     ///

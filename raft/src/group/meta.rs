@@ -1,5 +1,7 @@
 //! The meta group as every node uses it: to read the state, propose commands, and follow the log
 //! without a replica.
+//!
+//! The *meta state* holds the cluster's nodes, settings, keys, actor types and placement table.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +35,11 @@ impl MetaHandle {
     }
 
     /// Whether this node leads the group, so that the state has everything that was committed. On
-    /// other nodes it may be a little old, and right after a start it may be a minute old.
+    /// other nodes it may be a little old, and right after a start it may be as old as the last
+    /// flush of the state store (`flush_interval`).
+    ///
+    /// The check is local: a deposed leader returns `true` until it notices that it no longer
+    /// leads.
     pub fn is_latest(&self) -> bool {
         self.inner
             .replica(GroupId::Meta)
@@ -92,8 +98,8 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// `Gap` or `Generation`: the update does not continue what this node has. `Storage`: the
-    /// node's copy cannot be written.
+    /// `Gap`: the update does not continue what this node has. `Generation`: it predates a recovery
+    /// of the cluster that this node knows of. `Storage`: the node's copy cannot be written.
     pub fn apply_meta_update(&self, update: MetaUpdate) -> Result<MetaLogPosition, FeedError> {
         self.inner.apply_meta_update(update)
     }

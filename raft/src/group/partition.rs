@@ -2,6 +2,7 @@
 //!
 //! A *claim* is the log entry by which the leader becomes the owner and begins an epoch. A
 //! *witness* is a replica that has met corrupt rows: it still votes, but no longer applies writes.
+//! Unlike a witness in the Raft literature, it is not configured as one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,6 +73,10 @@ impl PartitionReplica {
     /// Proposes a claim, waits until it has been applied, and returns the owner lease that it
     /// began.
     ///
+    /// `nonce` must differ between two claims of this replica, so that each learns its own epoch.
+    /// The claim lowers the partition's stored clock if that is more than `max_clock_offset` ahead
+    /// of `now`.
+    ///
     /// # Errors
     ///
     /// As [`PartitionReplica::propose`]. Also `NotReady` if the leadership is being transferred.
@@ -97,7 +102,8 @@ impl PartitionReplica {
             leader: None,
         };
         // Do not claim after giving up the leadership. No lease could begin, and the unused epoch
-        // would do harm: the next owner inherits turns only from the epoch right before its own.
+        // would break the handover: the next owner takes over running actor calls only if its epoch
+        // directly follows theirs.
         if replica.has_stopped_leading(replica.vote().leader_id.term) {
             return Err(not_ready);
         }
@@ -154,6 +160,9 @@ impl PartitionReplica {
     /// Splits the partition, and waits until that has been applied. The caller must have stopped
     /// acting as the owner. Each node opens its replica of the child a moment later.
     ///
+    /// `split.forks` says whether to create the child. It is false only after a recovery, if the
+    /// child exists already.
+    ///
     /// # Errors
     ///
     /// As [`PartitionReplica::propose`]. Also `Corrupt` if `split.forks` is set and this replica is
@@ -173,7 +182,8 @@ impl PartitionReplica {
         self.source.live_header.lineage()
     }
 
-    /// The keys that this replica has. `map` may be from before or after any split.
+    /// The keys that this replica has: those whose hashes leave one remainder by the partition's
+    /// modulus, which each split doubles. `map` may be from before or after any split.
     pub fn range(&self, map: PartitionMap) -> HashRange {
         map.range_with_modulus(self.id(), self.lineage().modulus)
     }
@@ -239,7 +249,8 @@ impl PartitionReplica {
         self.source.live_header.hold()
     }
 
-    /// An upper bound on the revisions of all applied entries.
+    /// An upper bound on the revisions of all applied entries. An entry's revision is its log index
+    /// plus the partition's `revision_offset`.
     pub fn highest_revision(&self) -> u64 {
         self.applied_index()
             .saturating_add(self.source.live_header.revision_offset())

@@ -54,8 +54,8 @@ use crate::type_config::{LogId, TypeConfig, Vote, log_id, log_term};
 /// The bytes in flight above which appends go over [`RaftLane::Bulk`], so that heartbeats do
 /// not wait for them.
 const BULK_THRESHOLD_BYTES: usize = 256 << 10;
-/// The size from which an append counts as a full batch, so that the next one need not wait. It
-/// also counts for the rate of transfers.
+/// The size at or above which an append counts as a full batch, so that the next one need not wait.
+/// It also counts for the rate of transfers.
 const BATCH_BYTES: usize = 32 << 10;
 /// How long a replica may take for an append, beside the time for its bytes. TCP loses nothing, and
 /// a link notices by itself that it is dead. A shorter time would only send the entries twice when

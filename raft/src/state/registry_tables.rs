@@ -137,6 +137,9 @@ impl RegistryRows for RegistryTables<'_> {
 }
 
 /// Reads about `limit` bytes of the rows with keys in `from..end`, as one page of a copy.
+///
+/// `index` only labels the page. It must have been applied before this call, so the rows are at
+/// least that recent.
 pub fn copy_rows(
     db: &dyn StateDb,
     row_prefix: u64,

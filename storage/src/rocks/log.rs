@@ -26,7 +26,8 @@ use super::preallocation::WalPreallocation;
 use super::{OpenOptions, options, reclaim, verify, wal};
 use crate::{CompactionSpace, Error, LogDb, LogEntry, LogSlot, LogWrite, keyspace};
 
-/// The length from which a truncation uses a range tombstone. Fewer entries are deleted one by one.
+/// The length at or above which a truncation uses a range tombstone. Fewer entries are deleted one
+/// by one.
 const RANGE_DELETE_THRESHOLD: u64 = 1_024;
 
 /// The RocksDB instance that holds the Raft logs of all groups.

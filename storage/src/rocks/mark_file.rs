@@ -1,6 +1,6 @@
 //! The file with the marks of all logs. A mark says how far a group's log has come, which shows
-//! after a restart whether the log has lost its end. The file lies beside the log store, so that a
-//! fault of that store does not reach it.
+//! after a restart whether the log has lost its end. The file is stored beside the log store, so
+//! that a fault of that store does not reach it.
 //!
 //! The file is an array of slots, one for each group. A slot has the group, the mark and a
 //! checksum; a free slot has only zeros. Slots are overwritten in place, and none crosses a sector.

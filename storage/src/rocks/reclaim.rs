@@ -21,7 +21,7 @@ use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, ReadO
 
 use crate::{CompactionSpace, keyspace};
 
-/// The total bytes on disk from which the deleted ranges are compacted.
+/// The total bytes on disk at or above which the deleted ranges are compacted.
 const MIN_TOTAL_BYTES: u64 = 32 << 20;
 /// The minimum size of a range to compact. A smaller one is left to RocksDB's own compactions.
 const MIN_RANGE_BYTES: u64 = 256 << 10;

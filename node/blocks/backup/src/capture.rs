@@ -60,7 +60,7 @@ pub struct ClusterSource {
     meta: watch::Receiver<Arc<MetaState>>,
     view: watch::Receiver<Arc<ClusterView>>,
     /// The recovery generation with which this node has started. Its copy of the meta state may be
-    /// behind that.
+    /// from an earlier one.
     generation: u64,
     /// The leaders of the last cut. They are queried first, because they have applied all of it.
     leaders: Arc<Mutex<BTreeMap<PartitionId, NodeId>>>,

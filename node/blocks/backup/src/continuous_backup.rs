@@ -126,7 +126,7 @@ impl ContinuousBackup {
     ///
     /// # Errors
     ///
-    /// The URL or the key is wrong.
+    /// The URL or the encryption key is invalid.
     pub fn open(config: &BackupConfig) -> Result<Self, crate::Error> {
         let key = BackupKey::load(config.key_file.as_deref(), |_: &str| config.key.clone())?;
         Ok(Self(Arc::new(ContinuousBackupInner {

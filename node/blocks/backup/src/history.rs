@@ -3,8 +3,9 @@
 //!
 //! Logs only grow, so a later cut (the log positions that a manifest restores) has more entries.
 //! They become shorter by a recovery, which raises the generation, or by an older copy of a data
-//! directory. In the second case, a new backup begins behind the latest manifest. It then gets the
-//! next *timeline*, a counter that takes precedence over the rest of the position.
+//! directory. In the second case, a new backup begins at a position before that of the latest
+//! manifest. It then gets the next *timeline*, a counter that takes precedence over the rest of the
+//! position.
 //!
 //! Source: PostgreSQL's manual, "Continuous Archiving and Point-in-Time Recovery", section
 //! "Timelines".

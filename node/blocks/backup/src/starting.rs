@@ -30,7 +30,7 @@ impl<'a> StartingBackup<'a> {
     ///
     /// # Errors
     ///
-    /// The URL or the key is wrong.
+    /// The URL or the encryption key is invalid.
     pub fn new(context: &'a BlockContext) -> Result<Self, Error> {
         let config = context.config.backup.as_ref();
         let continuous = config.map(ContinuousBackup::open).transpose()?;
@@ -40,7 +40,8 @@ impl<'a> StartingBackup<'a> {
         })
     }
 
-    /// Prepares the directory of the continuous backup, if there is one.
+    /// Prepares the directory of the continuous backup, if there is one. The node calls this right
+    /// after `new`, so that an unusable directory fails its start.
     ///
     /// # Errors
     ///

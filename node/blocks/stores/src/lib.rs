@@ -25,7 +25,7 @@
 //! # Terms
 //!
 //! - A *bucket* is the set of keys with the same store, key prefix and partition key. It is stored
-//!   like the state of one actor, so it lies in one partition.
+//!   like the state of one actor, so it is stored in one partition.
 //!
 //! # Guarantees
 //!

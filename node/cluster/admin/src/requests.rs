@@ -1,7 +1,7 @@
 //! The request types of the cluster API, one for each route. Their fields are the parameters of the
 //! path and of the query.
 //!
-//! A *parked* event is one that a consumer group has given up, and that is kept for an operator.
+//! A *parked* event is one that a consumer group has given up on, and that is kept for an operator.
 //! *Kie* is ServiceComb's configuration service.
 //!
 //! The comments become the texts of the OpenAPI description. The first sentence of a type is its

@@ -1,8 +1,8 @@
 //! Responses of the cluster API about pub/sub: topics, their consumer groups, and their events.
 //!
 //! A topic is stored in *shards*, which are spread over the partitions. A *parked* event is one
-//! that a group has given up, and that is kept for an operator. A *seek* moves a group's position
-//! in the topic.
+//! that a group has given up on, and that is kept for an operator. A *seek* moves a group's
+//! position in the topic.
 //!
 //! All routes take `namespace=`. Without it, the list of topics covers all namespaces, and any
 //! other request means the namespace that has the topic, preferring that of the node.

@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use callboard_types::{ClusterId, NodeId};
 
-/// What a node has promised. It returns to `Free` only when the proposal was given up.
+/// What a node has promised. It returns to `Free` only when the proposal was abandoned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BootstrapPromise {
     /// The node may grant any proposal, or make one.

@@ -34,7 +34,8 @@ use crate::placement::ring::Ring;
 pub struct NodeReport {
     /// The node that reports. Its id stays the same over restarts.
     pub node: NodeId,
-    /// The incarnation number, which increases with every start of the node.
+    /// The start number, taken from the wall clock. It increases with each start of the node,
+    /// unless the clock was set back.
     pub node_start: u64,
     /// Whether the node is up, according to the failure detector and its own announcement.
     pub presence: NodePresence,

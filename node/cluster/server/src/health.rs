@@ -23,7 +23,7 @@ use callboard_types::{GroupId, NodeId, ReplicaId};
 use crate::meta_records::is_replaced;
 use crate::status_report::{GroupReport, ReplicaReport, StatusReport};
 
-/// The sync duration from which a disk counts as slow or hanging.
+/// The sync duration at or above which a disk counts as slow or hanging.
 pub const SLOW_SYNC: Duration = Duration::from_secs(1);
 /// The maximum age of a replica's last response to its leader that counts as recent. That is
 /// several heartbeats.

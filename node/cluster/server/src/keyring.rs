@@ -11,7 +11,7 @@
 //! continue meanwhile.
 //!
 //! A node stores nothing before its cluster has accepted it, and one node does not give keys to a
-//! cluster of several (`may_set_first_keys`). So a node that was started with mTLS by mistake can
+//! cluster of several (`may_set_first_keys`). So a node that was accidentally started with mTLS can
 //! simply be restarted without it.
 //!
 //! With `--mtls-permissive`, a node of a cluster without keys also talks to nodes that do not

@@ -1,7 +1,7 @@
 //! The first phase of a node's start: what it opens by itself, before it knows its cluster.
 //!
-//! The node's id, its store and what earlier recoveries have left lie in the data directory. An
-//! open store blocks that directory, so the later phases close it when they fail
+//! The node's id, its store and what earlier recoveries have left are stored in the data directory.
+//! An open store blocks that directory, so the later phases close it when they fail
 //! (`JoinedNode::join`, `StartingMember::start`).
 //!
 //! The node also publishes an *entry*: a file by which commands and the other nodes of this machine

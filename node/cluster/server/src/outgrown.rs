@@ -1,8 +1,8 @@
 //! Lists the buckets of state stores, shards of topics and actors that are larger than
 //! `--split-size`.
 //!
-//! Each of them lies in one partition, and no split divides it. So more nodes add no capacity for
-//! it, and its partition takes longer and longer to move. Only the app can spread it.
+//! Each of them is stored in one partition, and no split divides it. So more nodes add no capacity
+//! for it, and its partition takes longer and longer to move. Only the app can spread it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -71,7 +71,8 @@ pub struct GroupReport {
     pub members: Vec<ReplicaReport>,
     /// Whether the group is changing its voters.
     pub is_joint: bool,
-    /// The log index from which a replica counts as nearly caught up. Only a leader reports it.
+    /// The log index at or above which a replica counts as nearly caught up. Only a leader reports
+    /// it.
     pub expected_index: Option<u64>,
     /// Whether it refuses some votes: it has just started, or has lost entries.
     pub restricted: bool,

@@ -79,7 +79,7 @@ impl ApiMetrics {
 
     /// Returns the number of app requests that this node has served.
     ///
-    /// A stopping node watches this number to see whether its app is still at work. Responses that
+    /// A stopping node watches this number to see whether its app is still active. Responses that
     /// report a failure of the node or of a callee do not count, because callers may keep sending
     /// requests to a node that is stopping.
     pub fn served(&self) -> u64 {

@@ -277,6 +277,7 @@ impl WorkflowScope<'_> {
             print::purged(out, id)?;
         }
 
+        // Without ids, the parser requires `--all` or `--before`, so a bare `purge` is refused.
         if ids.is_empty() {
             let request = PurgeWorkflows {
                 namespace,

@@ -6,7 +6,7 @@
 //!
 //! An *occurrence* is one due time of a reminder. The failure policy decides how many *attempts* to
 //! deliver it are made. An attempt counts only if the app has responded or timed out, but not if a
-//! host was lost or an owner was replaced. After the last attempt the occurrence is given up and
+//! host was lost or an owner was replaced. After the last attempt the occurrence is abandoned and
 //! the schedule continues. Many retries without an interval would keep the app busy without pause.
 //! So attempts are at least [`RETRY_FLOOR`] apart after [`UNPACED_ATTEMPTS`], or from the first one
 //! if the policy has no limit.

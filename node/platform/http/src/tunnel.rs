@@ -88,7 +88,7 @@ pub fn is_requested<B>(request: &Request<B>) -> bool {
         && protocol.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// Adds the headers of the upgrade. Each hop must add them anew, because they apply to one
+/// Adds the headers of the upgrade. Each hop must add them again, because they apply to one
 /// connection and are not forwarded.
 pub fn add_upgrade_headers(headers: &mut HeaderMap) {
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));

@@ -13,9 +13,9 @@
 //!
 //! # Guarantees
 //!
-//! - No binding, secret store or environment gives an app access to a node's own files, and a
-//!   gateway never writes an operator token to disk (`own_files.rs`;
-//!   `node/cluster/server/src/operators.rs`).
+//! - No binding, secret store or environment file of the ingress gives an app access to a node's
+//!   own files, and a gateway (a node without replicas) never writes an operator's access token to
+//!   disk (`own_files.rs`; `node/cluster/server/src/operators.rs`).
 //! - An ephemeral node, whose data is removed at exit, and a cluster that keeps its data find each
 //!   other only through `--join` or `--cluster` (`discovery/peer_filter.rs`).
 //! - Commands run by root trust only the systemd services that root has installed, and read only

@@ -56,7 +56,7 @@ const MAX_LOAD_FACTOR: f64 = 1.25;
 const KEEP_SEED: u64 = 0x686f_7374_6b65_6570; // "hostkeep"
 const PICK_SEED: u64 = 0x686f_7374_7069_636b; // "hostpick"
 
-/// The hosts of one type, and the time from which each of them counts.
+/// The hosts of one type, and the time at which each of them begins to count.
 #[derive(Debug, Clone, Default)]
 pub struct HostArrivals {
     counts_from: BTreeMap<NodeId, Instant>,

@@ -287,7 +287,7 @@ impl<K: Ord, V> OutputGate<K, V> {
         );
 
         if !batch.values.is_empty() {
-            // The batch in flight must not change, so only a batch behind it can take more.
+            // The batch in flight must not change, so only a batch after it can take more.
             let (has_waiting_batch, limits) =
                 (self.ended.len() > usize::from(self.in_flight), self.limits);
             match self

@@ -24,7 +24,7 @@ use crate::protocol::TURN_WAIT;
 /// The bounds of the interval between two checks.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The age from which a call is included in the search for cycles.
+/// The age at or above which a call is included in the search for cycles.
 const STUCK_AFTER: Duration = Duration::from_millis(500);
 /// The delay after a *survey* (a query of all nodes for their calls), per call in it, up to
 /// `MAX_COOLDOWN`. Under overload many calls are stuck, and the surveys of all owners would add to

@@ -1,5 +1,5 @@
 //! Firings that an operator requests: of a reminder or job outside its schedule, or a repetition of
-//! a *dropped* firing, one that was given up.
+//! a *dropped* firing, one that was abandoned.
 //!
 //! Such a firing changes nothing that is stored, and gets one attempt: the operator sees its
 //! response. A reminder runs in an ordinary turn of its actor. A job has no turn, so it may run at

@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn a_list_of_large_rows_ends_before_its_limit() {
-        // Two rows reach the limit. Each partition has listed so many, and there may be more behind
+        // Two rows reach the limit. Each partition has listed so many, and there may be more after
         // them.
         let partitions: [&[&str]; 3] = [&["b", "e"], &["c", "d"], &["a", "f"]];
         assert_eq!(merged(&partitions, PAGE_BYTES / 2), ("ab".to_owned(), true));

@@ -10,11 +10,11 @@ callboard_base::problem_kinds! {
     TURN_STUCK = warning("turn-stuck", 160);
     /// Actors get the same events under two subscriptions.
     EVENTS_REPEATED = warning("events-repeated", 420);
-    /// Reminders, jobs or their firings were given up.
+    /// Reminders, jobs or their firings were abandoned.
     REMINDERS_DROPPED = warning("reminders-dropped", 460);
     /// Acknowledged writes were discarded with a turn that failed.
     WRITES_DISCARDED = warning("writes-discarded", 510);
-    /// Writes were accepted that may come from a handler that the app had given up.
+    /// Writes were accepted that may come from a handler that the app had abandoned.
     WRITES_IN_DOUBT = warning("writes-in-doubt", 520);
     /// A planned change has cut turns off, so their callers do not know the outcome.
     TURNS_CUT = warning("turns-cut", 530);

@@ -2,7 +2,7 @@
 //! missing, and up to where it has the changes of each log. Once it has all rows, a *manifest*
 //! makes it restorable at each *cut*, a consistent set of log positions.
 //!
-//! A position moves only after the writer has taken what lies before it. So every call can be
+//! A position moves only after the writer has taken everything before it. So every call can be
 //! repeated after an error, and no change is left out.
 
 use std::collections::VecDeque;

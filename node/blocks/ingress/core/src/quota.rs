@@ -14,7 +14,7 @@ const MAX_KEYS: usize = 100_000;
 const CLEANUP_INTERVAL_MS: u64 = 1_000;
 /// The number of time buckets into which a rolling window is divided.
 const ROLLING_BUCKETS: i64 = 20;
-/// How far in the future a count may lie before the clock is assumed to have been set back.
+/// How far in the future a count may be before the clock is assumed to have been set back.
 const CLOCK_ROLLBACK_THRESHOLD_MS: i64 = 1_000;
 
 /// The current windows of all quotas that one node counts.

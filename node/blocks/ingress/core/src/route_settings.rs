@@ -1,5 +1,5 @@
 //! The settings of a route in the ingress's environment file. A route publishes a target under a
-//! path, with common checks, so that nobody has to write an Apigee bundle for it.
+//! path, with common checks, so that users need no Apigee bundle for it.
 //!
 //! An unknown field is an error, because a misspelled check would leave the route open.
 

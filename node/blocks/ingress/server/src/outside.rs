@@ -71,7 +71,7 @@ pub const HOPS: HeaderName = HeaderName::from_static("x-callboard-hops");
 /// The maximum number of bytes drained from an unused response in order to reuse its connection.
 const MAX_DRAIN_BYTES: usize = 1 << 20;
 
-/// The node's services for one request.
+/// The node's implementation of `Outside` for one request: all I/O that its flow can do.
 pub struct RequestOutside {
     pub ingress: Arc<Ingress>,
     pub served: Arc<ServedProxies>,

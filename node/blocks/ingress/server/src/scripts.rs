@@ -78,6 +78,8 @@ impl Default for ScriptPool {
             .scripts
             .min(by_memory)
             .max(MIN_PROCESS_LIMIT);
+        // All proxies compete for permits for three quarters of the processes, and each has its own
+        // for another eighth. So one proxy cannot take all processes.
         let shares = PermitShares::with_reserved(max_processes / 4 * 3, max_processes / 8);
 
         Self {
@@ -89,8 +91,8 @@ impl Default for ScriptPool {
 }
 
 impl ScriptPool {
-    /// Waits for the two permits that a lease needs: one from the share of `user`, and one for a
-    /// process.
+    /// Waits for the two permits that a lease needs: one from the share of `user` (the calling
+    /// proxy), and one for a process.
     pub async fn acquire_permits(&self, user: &str) -> Option<[OwnedSemaphorePermit; 2]> {
         Some([
             self.shares.permit(user).await?,

@@ -2,6 +2,7 @@
 //!
 //! Each syslog server has a queue, and a task that ends when it is idle. No request waits for a
 //! server: if the queue is full or the server fails, lines are dropped and counted.
+//! `outside/message_log.rs` queues the lines, spawns the tasks and counts the losses.
 
 use std::collections::HashMap;
 use std::io;
@@ -72,6 +73,7 @@ enum SyslogConnection {
 
 impl SyslogConnection {
     async fn open(server: &SyslogServer, environment: &LoadedEnvironment) -> io::Result<Self> {
+        // The environment's `hosts` setting may redirect this server to another address.
         let (host, port) = match environment.replacement(&server.host, server.port) {
             Some(url) => client::parse_replacement(url)
                 .map(|(_, host, port)| (host, port))
@@ -86,6 +88,7 @@ impl SyslogConnection {
             }
         };
 
+        // `connect` only opens the TCP connection. The TLS handshake, if any, follows below.
         let address = ServerAddress {
             host,
             port,

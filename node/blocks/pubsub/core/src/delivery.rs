@@ -66,8 +66,8 @@ pub enum DropReason {
 
 impl DropReason {
     /// Whether the event is parked, that is kept for an operator, unless it becomes a dead letter.
-    /// A missing handler is mostly a mistake, not a decision about the event. Routing rules may be
-    /// meant as a filter: parking what they leave out would fill the topic.
+    /// A missing handler usually indicates a misconfiguration, not a decision about the event.
+    /// Routing rules may be meant as a filter: parking what they leave out would fill the topic.
     pub fn should_park(self) -> bool {
         match self {
             Self::NotFound | Self::NoHandler => true,

@@ -1,5 +1,5 @@
 //! Reports the consumer groups that need an operator as problems of the node: those that have given
-//! up events, fall behind, or have no subscriber.
+//! up on events, fall behind, or have no subscriber.
 
 use callboard_admin::topics::TopicLine;
 use callboard_base::clock;

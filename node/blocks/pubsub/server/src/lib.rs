@@ -6,7 +6,7 @@
 //!   admin          the handlers of the cluster API for topics
 //!   subscriber_sync  which nodes serve which subscriptions
 //!   group_claims   which consumer groups the app may use, and how many subscriptions
-//!   group_problems lists groups that are absent, fall behind, or have given up events
+//!   group_problems lists groups that are absent, fall behind, or have given up on events
 //!   lag_trends     decides whether a group falls behind
 //!   alias_resolver which names of one broker share their topics
 //!   broker         publishes, and delivers the events of the partitions that this node owns

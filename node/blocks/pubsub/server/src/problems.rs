@@ -1,4 +1,6 @@
 //! The kinds of problems of topics and subscriptions. Each has a row in `deploy/docs/problems.md`.
+//!
+//! The number after each name is its rank, which orders the list of problems.
 
 callboard_base::problem_kinds! {
     /// A subscription of an app gets no events.
@@ -11,7 +13,7 @@ callboard_base::problem_kinds! {
     /// Events wait for a consumer group that has no subscriber. They are deleted with the group
     /// after seven days.
     GROUP_ABSENT = warning("group-absent", 410).cluster_wide();
-    /// A consumer group has given up events, which wait for an operator.
+    /// A consumer group has given up on events, which wait for an operator.
     EVENTS_PARKED = warning("events-parked", 430).cluster_wide();
     /// Events wait for a consumer group, and it does not catch up.
     LAG_GROWING = warning("lag-growing", 440).cluster_wide();

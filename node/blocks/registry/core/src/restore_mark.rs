@@ -92,7 +92,7 @@ pub enum RestorePhase {
     Loading,
     /// All rows are loaded, and the partitions lose their hold.
     Completing,
-    /// The restore is given up, and the partitions lose their hold.
+    /// The restore is abandoned, and the partitions lose their hold.
     Abandoning,
 }
 

@@ -35,7 +35,8 @@ const MAX_RUNS: usize = 32;
 /// The leader's response to a request.
 pub struct LeaderResponse {
     pub response: HandlerResponse,
-    /// The log index that a node must reach to see the state behind the response, or 0 for any.
+    /// The log index that a node must reach to see the state that the response reflects, or 0 for
+    /// any.
     pub revision: u64,
 }
 

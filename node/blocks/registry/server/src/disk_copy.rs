@@ -106,6 +106,7 @@ impl DiskCopy {
     async fn save_all(&mut self, rows: Arc<LocalRows>, index: u64) -> Result<(), Error> {
         let old_copy = self.copy.clone();
         let saving = spawn_blocking(move || {
+            // Each row is looked up separately, so the lock is not held during disk writes.
             let first_row_from =
                 |key: &[u8]| rows.read().scan_from(b"", key).next().map(to_registry_row);
             let all_rows = std::iter::successors(first_row_from(b""), |row| {

@@ -460,7 +460,7 @@ fn diff_page(
     after: Option<&str>,
     page: ItemPage,
 ) -> Vec<(String, ConfigurationItem)> {
-    // A known key that lies in the range of this page, but is not on it, has been deleted.
+    // A known key that is in the range of this page, but is not on it, has been deleted.
     let range = (
         after.map_or(Bound::Unbounded, Bound::Excluded),
         Bound::Unbounded,
@@ -622,7 +622,7 @@ mod tests {
         let now = [("new", "1"), ("same", "1"), ("written", "2")];
         assert_eq!(changed(None, &now, false), ["deleted", "new", "written"]);
         assert!(changed(None, &now, false).is_empty());
-        // A page says nothing of the items before and behind it.
+        // A page says nothing of the items before and after it.
         assert!(changed(None, &now[..1], true).is_empty());
         assert!(changed(Some("new"), &now[1..], false).is_empty());
         assert_eq!(changed(Some("new"), &now[2..], false), ["same"]);

@@ -1,10 +1,10 @@
 //! The operations of the state API: keys of a state store that belong to no actor.
 //!
 //! The HTTP API, too, passes requests as messages of the gRPC API. A *bucket* is the set of keys
-//! with the same store, key prefix and partition key, and lies in one partition. All changes of a
-//! request in one bucket are one command, so they take effect together or not at all. Conditions on
-//! etags are checked when the log applies the command. Reads are always linearizable, whatever
-//! consistency the request specifies.
+//! with the same store, key prefix and partition key, and is stored in one partition. All changes
+//! of a request in one bucket are one command, so they take effect together or not at all.
+//! Conditions on etags are checked when the log applies the command. Reads are always linearizable,
+//! whatever consistency the request specifies.
 //!
 //! The store's `partitionBy` chooses the bucket of a key for which the request names none. `layout`
 //! refuses a setting that does not fit the stored values. `changes` builds the command, `outbox`

@@ -276,7 +276,7 @@ impl WorkflowInstance {
         self.scope.outbox.take_ready()
     }
 
-    /// Sends all messages again, as after a load. The caller has given up those that were in
+    /// Sends all messages again, as after a load. The caller has abandoned those that were in
     /// flight.
     pub fn restart_messages(&mut self) {
         self.scope.outbox.restart();

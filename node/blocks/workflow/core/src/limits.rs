@@ -10,9 +10,9 @@ pub const MAX_INSTANCE_BYTES: usize = 12 << 20;
 pub const MAX_OPEN_TASKS: usize = 4_000;
 /// The maximum number of apps whose workers an instance waits for at one time.
 pub const MAX_APPS: usize = 32;
-/// The number of events in the inbox from which an instance accepts only results.
+/// The number of events in the inbox at or above which an instance accepts only results.
 pub const MAX_INBOX_EVENTS: usize = 1_000;
-/// The size of the inbox from which an instance accepts only results.
+/// The size of the inbox at or above which an instance accepts only results.
 pub const MAX_INBOX_BYTES: usize = 8 << 20;
 /// The maximum size of the name of a workflow or of an activity.
 pub const MAX_NAME_BYTES: usize = 1_024;

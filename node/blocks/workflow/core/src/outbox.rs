@@ -154,8 +154,8 @@ impl InstanceOutbox {
         Some(&self.rows.get(number)?.row.change)
     }
 
-    /// Takes the first message of a ready target. A child's start carries the termination behind
-    /// it.
+    /// Takes the first message of a ready target. A child's start carries the termination queued
+    /// after it.
     pub fn take_ready(&mut self) -> Option<InstanceMessage> {
         let target = self.ready.pop_first()?;
         debug_assert!(

@@ -1,7 +1,7 @@
 //! A turn of a workflow: a worker (the app's SDK) replays the history with the events of the inbox,
 //! and responds with actions.
 //!
-//! A replay has no effect, so a turn may begin before its events are durable, and may be given up
+//! A replay has no effect, so a turn may begin before its events are durable, and may be abandoned
 //! at any time.
 
 use std::sync::Arc;

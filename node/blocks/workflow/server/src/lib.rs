@@ -28,8 +28,8 @@
 //!
 //! The *inbox* has the accepted events that no turn has taken. The *outbox* has the messages that
 //! are still to be delivered to other instances; they outlive a purge. A *wake-up* is a reminder
-//! that stays due while an instance has work for an app. The *alarm* is the reminder for its next
-//! timer, retry or purge.
+//! that is kept, already due, while an instance has work for an app, so that a new owner loads the
+//! instance. The *alarm* is the reminder for its next timer, retry or purge.
 //!
 //! A *companion* is a record about an instance, stored in the same partition but sorted separately:
 //! an entry of the index, a wake-up, or the mark of corruption.
@@ -66,8 +66,8 @@
 //!   `access.rs`; `workers/intake.rs`).
 //! - No activity, message or response of a workflow leaves before its step is committed
 //!   (`owner/runner.rs`, `act`).
-//! - An instance is corrupt only if its rows say so, never because a scan has given up; corruption
-//!   is a listed problem (`load.rs`; `search/corruption.rs`).
+//! - An instance is corrupt only if its rows say so, never because a scan stopped early after too
+//!   many tombstones; corruption is a listed problem (`load.rs`; `search/corruption.rs`).
 //! - An activity is not restarted while its stream is open (`workers/{claims,dispatch}.rs`).
 
 pub mod access;

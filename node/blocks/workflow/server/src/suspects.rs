@@ -4,6 +4,9 @@
 //! An instance becomes a suspect when it fails to load, or when a restore or an import writes it.
 //! The second case matters for an instance that waits for an event: nothing else may load it for
 //! days.
+//!
+//! The search service does the check with the scanner that it uses for searches. Suspects are kept
+//! only in memory, so a fail-over loses the unchecked ones.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,8 +21,8 @@ use tokio::sync::Notify;
 /// instances in between.
 const MAX_RANGES: usize = 1_024;
 
-/// Gives two services of an epoch the same [`CorruptionSuspects`]: the one that runs instances adds
-/// suspects, and the search service checks them.
+/// Shares one [`CorruptionSuspects`] between two services that a partition's owner runs during its
+/// epoch: the one that runs instances adds suspects, and the search service checks them.
 #[derive(Default)]
 pub struct SuspectsByEpoch(Mutex<BTreeMap<(PartitionId, Epoch), Weak<CorruptionSuspects>>>);
 

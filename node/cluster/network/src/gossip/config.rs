@@ -20,8 +20,8 @@ pub struct MembershipConfig {
     pub cluster: String,
     /// This node's id, the same in all its starts.
     pub node: NodeId,
-    /// The incarnation number. It is higher than at each earlier start of this node, even if the
-    /// clock was set back since.
+    /// The start number: the wall clock at the node's start, in microseconds. It is higher than at
+    /// an earlier start unless the clock was set back since.
     pub node_start: u64,
     /// The address to which other nodes send gossip. Not a wildcard address.
     pub advertise: SocketAddr,

@@ -30,7 +30,7 @@ pub(super) struct FollowedMembers {
 #[derive(Debug)]
 struct FollowedMember {
     seen: SeenMember,
-    /// The instant from which the member counts as dead, or `None` if it is not in doubt.
+    /// The instant at which the member begins to count as dead, or `None` if it is not in doubt.
     dead_from: Option<Instant>,
 }
 

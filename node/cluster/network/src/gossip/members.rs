@@ -59,7 +59,8 @@ pub struct GossipMembers {
 pub struct GossipMember {
     /// The node id, which stays the same across restarts.
     pub node: NodeId,
-    /// The incarnation number, which increases with each start of the node.
+    /// The start number, taken from the wall clock. It increases with each start of the node,
+    /// unless the clock was set back.
     pub node_start: u64,
     /// The node's gossip address.
     pub gossip: SocketAddr,

@@ -54,7 +54,7 @@ const SEED_ROUNDS: u32 = 5;
 const REGISTERED_PER_ROUND: usize = 3;
 /// How often per round the library's state is read.
 const READS_PER_ROUND: u32 = 2;
-/// The number of missed rounds from which this task assumes that the whole node was paused.
+/// The number of missed rounds after which this task assumes that the whole node was paused.
 const STALL_ROUNDS: u32 = 2;
 /// The number of rounds after a stall in which no node is declared dead.
 pub(super) const STALL_GRACE_ROUNDS: u32 = 3;

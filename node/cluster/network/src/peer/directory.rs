@@ -56,7 +56,7 @@ impl AddressDirectory {
         });
     }
 
-    /// Puts an address first and keeps the others behind it.
+    /// Puts an address first and keeps the others after it.
     pub fn learn(&self, node: NodeId, address: String) {
         self.change(node, |current| {
             if current.first() == Some(&address) {

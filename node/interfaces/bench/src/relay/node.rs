@@ -81,7 +81,8 @@ impl NodeRelay {
         }
     }
 
-    /// The address that the node must advertise. Its port is the same as the node's.
+    /// The address that the node must advertise. It has the relay's own loopback IP and the node's
+    /// port.
     pub fn address(&self) -> SocketAddr {
         self.address
     }

@@ -52,7 +52,7 @@ pub struct OutgoingEvent {
     /// The order key, such as the metadata `partitionKey`. Events with the same key arrive in
     /// order.
     pub key: Option<String>,
-    /// The time from which the event is no longer delivered.
+    /// The time at which the event expires, and is no longer delivered.
     pub expires_at: Option<Timestamp>,
     /// The earliest time at which the event is delivered.
     pub due_at: Option<Timestamp>,

@@ -30,7 +30,7 @@ impl WaitingResponse {
     }
 
     /// Records a poll of the response's body. hyper polls only after it has sent the previous
-    /// frame, so the wait starts anew if there is a frame, and otherwise stops.
+    /// frame, so the wait restarts if there is a frame, and otherwise stops.
     pub fn on_body_polled(&self, has_frame: bool) {
         *self.0.lock() = has_frame.then(clock::runtime);
     }

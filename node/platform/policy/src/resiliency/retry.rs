@@ -2,7 +2,7 @@
 //!
 //! A policy lists status codes of HTTP and of gRPC. Without a list for a protocol, all of its
 //! failures are tried again. A call without any response is always tried again. Even without
-//! another limit, a call is given up after [`MAX_ELAPSED_TIME`], because it holds a connection and
+//! another limit, a call is abandoned after [`MAX_ELAPSED_TIME`], because it holds a connection and
 //! memory of the node while it waits.
 //!
 //! Each retry loop uses [`RetryAttempts`]; the loop itself only sends and

@@ -31,7 +31,7 @@ use super::text::truncate;
 use super::turns::TurnMemory;
 use crate::metrics::{Metrics, computed_with_labels};
 
-/// The duration from which a call is slow, so that the nodes keep its steps.
+/// The duration at or above which a call is slow, so that the nodes keep its steps.
 pub const SLOW_THRESHOLD: Duration = Duration::from_millis(250);
 /// Calls that take this long form a group of their own, so that many slightly slow ones do not push
 /// them out.

@@ -20,8 +20,8 @@ pub struct EventRecord {
     pub key: Option<String>,
     /// The metadata of the request, by name.
     pub metadata: Vec<(String, String)>,
-    /// The instant from which the event is not delivered. The owner enforces that; the machine
-    /// keeps the event.
+    /// The instant at which the event expires, and is no longer delivered. The owner enforces that;
+    /// the machine keeps the event.
     pub expires_at: Option<Timestamp>,
     /// The earliest instant at which the event gets a position. Only a publish has it: no row
     /// stores this field, so a dead letter or a redelivery is not delayed again.

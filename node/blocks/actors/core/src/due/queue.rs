@@ -41,8 +41,8 @@ pub(super) struct ActorLine {
     pub(super) waiting: usize,
     /// The reminders that are set aside until the actor is below its limits.
     pub(super) aside: BTreeMap<ReminderPosition, ReminderVersion>,
-    /// The position from which the actor's reminders are left out of memory. It is later than all
-    /// that are set aside.
+    /// The position at and after which the actor's reminders are left out of memory. It is later
+    /// than all that are set aside.
     pub(super) left_out_from: Option<ReminderPosition>,
 }
 

@@ -3,7 +3,7 @@
 //!
 //! A *pass* ends when all firings are taken that were due at its beginning. The table then cools
 //! down, for longer the more rows it has read, and only then begins the next pass. So a backlog at
-//! the start of the index neither starves the reminders behind it nor keeps a CPU busy.
+//! the start of the index neither starves the reminders after it nor keeps a CPU busy.
 
 use std::time::Duration;
 

@@ -98,7 +98,7 @@ struct OwnerSession {
 struct LeaseConfirmation {
     /// The end of the lease.
     until: Instant,
-    /// The instant from which the instances are in doubt. It is later than `until` while the
+    /// The instant at which the instances begin to be in doubt. It is later than `until` while the
     /// partition is handed over.
     in_doubt_at: Instant,
 }
@@ -345,8 +345,8 @@ impl HostLeases {
         *last = now.max(*last);
     }
 
-    /// Returns the instant from which a host that gets no further response dispatches nothing for
-    /// this owner or an earlier one.
+    /// Returns the instant at and after which a host that gets no further response dispatches
+    /// nothing for this owner or an earlier one.
     pub fn lease_expires_at(&self, host: NodeId) -> Instant {
         let last = self
             .last_granted
@@ -358,8 +358,8 @@ impl HostLeases {
         ))
     }
 
-    /// Returns the instant from which a host without a lease of this owner dispatches nothing for
-    /// an earlier owner.
+    /// Returns the instant at and after which a host without a lease of this owner dispatches
+    /// nothing for an earlier owner.
     pub(crate) fn previous_leases_end(&self) -> Instant {
         self.since.saturating_add(add_drift_margin(
             self.config.host_lease,

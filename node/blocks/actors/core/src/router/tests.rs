@@ -126,7 +126,7 @@ fn after_a_host_was_found_the_wait_for_a_host_begins_again() {
 
 #[test]
 fn a_host_that_restarts_is_waited_for_longer() {
-    // When the host is known to restart, when this is forgotten, and when the call is given up.
+    // When the host is known to restart, when this is forgotten, and when the call is abandoned.
     for (known, forgotten, given_up) in [
         (0, 60_000, 10_000),
         (4_000, 60_000, 10_000),

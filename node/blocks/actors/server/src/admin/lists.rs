@@ -26,7 +26,7 @@ use crate::{Error, GatheredRows};
 
 /// How many namespaces are read for one page of actors.
 const MAX_NAMESPACES_PER_PAGE: usize = 100;
-/// How many dropped firings a page lists. These are firings that were given up without succeeding.
+/// How many dropped firings a page lists. These are firings that were abandoned without succeeding.
 const MAX_DROPPED_PER_PAGE: usize = 1_000;
 
 /// Lists one page of the actors that have state or reminders.

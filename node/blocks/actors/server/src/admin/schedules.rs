@@ -1,5 +1,5 @@
 //! Reminders and jobs for operators: what fires next, what was dropped, fire and delete. A firing
-//! is *dropped* when it is given up without having succeeded. Jobs are stored as reminders of a
+//! is *dropped* when it is abandoned without having succeeded. Jobs are stored as reminders of a
 //! reserved actor type for each app.
 //!
 //! A request that fires or deletes handles one page, so that it ends in time however many reminders

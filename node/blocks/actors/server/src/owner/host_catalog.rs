@@ -64,7 +64,7 @@ pub struct TypeHosts {
     pub committing: Vec<NodeId>,
     /// Chooses a host for each actor. Includes this node's own app.
     pub selector: HostSelector,
-    /// The time from which idle activations may move to the host that `selector` names.
+    /// The earliest time at which idle activations may move to the host that `selector` names.
     pub rebalance_from: Instant,
 }
 

@@ -60,7 +60,7 @@ pub trait EpochService: Send + Sync {
 
     /// Handles a due reminder of a [key of a service](ActorKey::is_service_key). Returns `None` if
     /// the key does not belong to this service. Such a reminder fires once, takes no permit, and is
-    /// never given up.
+    /// never abandoned.
     fn fire(self: Arc<Self>, _firing: &ServiceFiring) -> Option<BoxFuture<'static, FiringOutcome>> {
         None
     }

@@ -100,7 +100,7 @@ pub enum ScanRows {
     Actors(Vec<ActorRow>),
     /// Reminders with their actors and names.
     Reminders(Vec<ReminderRow>),
-    /// Firings that were given up, with the reason.
+    /// Firings that were abandoned, with the reason.
     Dropped(Vec<DroppedFiring>),
 }
 

@@ -1,4 +1,7 @@
 //! Gives the flow of an API proxy the shared cache of its environment.
+//!
+//! A *flow* is the sequence of policies that a request passes through, and an *environment* holds
+//! the settings with which proxies run. `RequestOutside` does the I/O of one request.
 
 use std::time::Duration;
 

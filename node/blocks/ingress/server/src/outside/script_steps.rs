@@ -1,5 +1,5 @@
 //! Runs the `Javascript` steps of a request in a child process from the pool in `scripts`, and
-//! sends the calls of their `httpClient`.
+//! sends the calls of their `httpClient`. `RequestOutside` does the I/O of one request.
 //!
 //! A step needs a process and a CPU permit. The request keeps its process (the `ScriptLease`)
 //! between steps only while the JavaScript engine holds objects for later steps.
@@ -38,6 +38,7 @@ impl ScriptOutside for RequestOutside {
 
             let permits = self.ingress.scripts.acquire_permits(&compute_share).await?;
             let cpu = cpu.await.ok()?;
+            // The script's own HTTP calls need the request's context, but not its bodies.
             let lease = self
                 .ingress
                 .scripts
@@ -47,6 +48,8 @@ impl ScriptOutside for RequestOutside {
         let admitted = tokio::time::timeout(ADMISSION_TIMEOUT, admission).await;
         let (cpu, lease) = admitted.ok().flatten().ok_or(ScriptFailure::Busy)?;
 
+        // Accounts for the memory that the script writes into the flow. The headroom leaves part of
+        // the budget to the calls of apps.
         let written = Arc::new(HeldMemory::with_headroom());
         self.memory.lock().push(written.clone());
         let client_left = CancellationToken::new();
@@ -85,6 +88,7 @@ impl ScriptedRequest for RequestOutside {
         self: Arc<Self>,
         call: OutboundCall,
     ) -> Option<BoxFuture<'static, Result<HttpMessage, CallError>>> {
+        // Take a slot among the ingress's background calls, which are limited in number.
         let slot = self
             .ingress
             .detached

@@ -29,7 +29,7 @@ use tokio::sync::oneshot;
 const MAX_BATCHED_PUBLISH_BYTES: usize = 16 << 10;
 /// The maximum number of bytes that wait for one shard.
 const MAX_BATCH_BYTES: usize = 256 << 10;
-/// The age of a running command from which publishes stop waiting for it. An owner without a
+/// The age of a running command at which publishes stop waiting for it. An owner without a
 /// majority holds a command for a long time, and the next one may already reach its successor.
 const STALE_AFTER: Duration = Duration::from_millis(50);
 

@@ -32,7 +32,7 @@ use super::upkeep::{NextUpkeep, ShardUpkeep, UPKEEP_DELAY, UPKEEP_INTERVAL, Upke
 
 /// An outcome waits this long for others, to share their commit.
 const COMMIT_LINGER: Duration = Duration::from_millis(10);
-/// The number of outcomes from which they are committed without waiting for more.
+/// The number of outcomes at which they are committed without waiting for more.
 const COMMIT_THRESHOLD: usize = 1_024;
 /// How often the task checks whether a handover has ended without a move.
 const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -410,7 +410,7 @@ impl TopicHandler {
         }
     }
 
-    /// Decides what follows from the verdict, and logs each event that is given up.
+    /// Decides what follows from the verdict, and logs each event that is abandoned.
     fn outcome(
         &self,
         pending: &PendingEvent,

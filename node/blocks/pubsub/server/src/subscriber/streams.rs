@@ -114,7 +114,7 @@ impl TopicStream {
         let mut open = self.open.lock();
         if let Some(index) = open.iter().position(|(sent, _)| sent == id) {
             let (_, sender) = open.remove(index);
-            // Nobody receives the verdict if the attempt has timed out.
+            // The receiver has been dropped if the attempt has timed out.
             let _ = sender.send(verdict);
         }
     }

@@ -4,6 +4,9 @@
 //! An app sees one domain, which has the name of its namespace. There it changes only services
 //! whose names it owns. The guard looks at the rows that a handler has written, and not at the
 //! path. So it covers every endpoint, including those that change many services at once.
+//!
+//! *Kie* is the API for configuration values, the *center* is the registry's own service, and a
+//! *contract* is a service's API schema.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +43,8 @@ const IS_RESERVED: HeaderName = HeaderName::from_static("callboard-name-is-reser
 pub const LIMIT_REACHED: HeaderName = HeaderName::from_static("callboard-limit-reached");
 
 /// Marks a request as coming from this app. The domain `default` then means the app's namespace, so
-/// clients need no setting. So does every domain in a request that the node makes for the app.
+/// clients need no setting. If the node itself makes the request for the app,
+/// `replace_default_domain` replaces any domain.
 pub fn through_sidecar(mut request: RegistryRequest, app: &SidecarCaller) -> RegistryRequest {
     request.replace_default_domain(&app.namespace);
     RegistryRequest {
@@ -78,8 +82,8 @@ pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>
         return handler(call, draft);
     };
 
-    // Deleting an engine (a tenant space) would delete a whole domain. The empty path is the
-    // sign-in, which is allowed.
+    // Deleting an engine (a tenant space) would delete a whole domain. The sign-in
+    // (`/v3/auth/tokens`) is allowed. It has no segments after its prefix, so `call.path` is empty.
     if engines::has_path(call.request)
         && !call.path.is_empty()
         && call.request.verb != Some(Verb::Get)
@@ -102,7 +106,8 @@ pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>
     for key in renewed {
         draft.renew_lease(&RowKey::<()>::from_bytes(key));
     }
-    // The dependencies are dropped silently unless the app owns the consumer of the first one.
+    // Dependencies are a side effect of discovery, and all have the request's consumer. If the app
+    // does not own that service, they are dropped, and the discovery still succeeds.
     if let Some(consumer) = dependencies
         .first()
         .map(|dependency| &dependency.consumer_id)
@@ -198,6 +203,8 @@ fn claim(
             .shared_services
             .iter()
             .any(|shared| without_application(shared) == text.as_str());
+        // All namespaces discover the shared services of the registry's own domain, so no app there
+        // may get such a name just by using it first.
         let is_reserved = is_shared && app.namespace == center::registry_tenant().domain;
         let name = OwnedName {
             is_reserved,
@@ -255,6 +262,7 @@ fn check_usage(call: &Call<'_>, app: &SidecarCaller, draft: &mut Draft<'_>) -> R
         )));
     }
 
+    // Write the app's row, so that concurrent requests conflict and cannot exceed a limit together.
     NameClaimant::new(app, call.request.now).write_app(draft)
 }
 

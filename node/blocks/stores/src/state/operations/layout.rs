@@ -87,7 +87,7 @@ pub fn write_error(
     }
 }
 
-/// Deletes the mark, for a user who goes back to [`PartitionBy::Prefix`]. Fails while a value lies
+/// Deletes the mark, for a user who goes back to [`PartitionBy::Prefix`]. Fails while a value is
 /// in another bucket.
 pub async fn delete_mark(api: &StateApi, store: &StateComponent) -> Result<(), ApiError> {
     let operation = StoreOperation::Delete(BY_KEY_MARK);

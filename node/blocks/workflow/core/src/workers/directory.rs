@@ -28,8 +28,8 @@ pub struct WorkerOffer {
     pub app: String,
     /// The streams that take work, and whether each of them keeps histories.
     pub streams: BTreeMap<u64, bool>,
-    /// A counter that rises when the node has given up activities. Their owners then ask which ones
-    /// still run.
+    /// A counter that rises when the node has abandoned activities. Their owners then ask which
+    /// ones still run.
     pub losses: u64,
     /// The largest work item.
     pub max_bytes: usize,

@@ -165,7 +165,7 @@ impl InstanceStore {
     }
 
     /// Waits until a commit with an unknown outcome cannot be applied any more, by committing an
-    /// empty command behind it. Rows that are read earlier may lack that commit.
+    /// empty command after it. Rows that are read earlier may lack that commit.
     pub async fn settle(&self, actor: &ActorKey) {
         while let Err(Error::Unknown(_) | Error::NotServing(_)) =
             self.epoch.commit(actor.clone(), Vec::new()).await

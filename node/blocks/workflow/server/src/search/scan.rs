@@ -459,7 +459,7 @@ impl InstanceScan<'_> {
     }
 }
 
-/// Inserts `candidate` if it lies in the search's range, and trims `best` to the page limit.
+/// Inserts `candidate` if it is in the search's range, and trims `best` to the page limit.
 fn insert_match(search: &WorkflowSearch, candidate: WorkflowMatch, best: &mut BestMatches) {
     if search.from <= candidate.position
         && search
