@@ -26,19 +26,11 @@ macro_rules! declare_calls {
             type Codec = $crate::peer::ProtobufBodies;
         }
     )+};
-    ($($name:literal: $request:ty => $response:ty, $refusal:ty;)+) => {$(
+    ($($name:literal: $request:ty => $response:ty $(, $refusal:ty)?;)+) => {$(
         impl $crate::peer::PeerRequest for $request {
             const ID: $crate::peer::PeerCallId = $crate::peer::PeerCallId::Name($name);
             type Response = $response;
-            type Refusal = $refusal;
-            type Codec = $crate::peer::JsonBodies;
-        }
-    )+};
-    ($($name:literal: $request:ty => $response:ty;)+) => {$(
-        impl $crate::peer::PeerRequest for $request {
-            const ID: $crate::peer::PeerCallId = $crate::peer::PeerCallId::Name($name);
-            type Response = $response;
-            type Refusal = $crate::peer::PeerFailure;
+            type Refusal = $crate::peer::RefusalOrDefault<$($refusal)?>;
             type Codec = $crate::peer::JsonBodies;
         }
     )+};

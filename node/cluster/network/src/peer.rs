@@ -106,7 +106,7 @@ pub use http2::MAX_HEADER_LIST_BYTES;
 use link::PeerLink;
 pub use messages::{
     BodyCodec, CallCancellation, JsonBodies, PeerCallId, PeerRefusal, PeerRequest, ProtobufBodies,
-    StoredBody, UndecodableBody,
+    RefusalOrDefault, StoredBody, UndecodableBody,
 };
 pub(crate) use messages::{decode_response, encode_request, split_header};
 pub use offset::ClockOffset;

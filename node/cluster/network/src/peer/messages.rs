@@ -33,6 +33,10 @@ pub trait PeerRequest<Local = ()>: Sized + Send + Sync + 'static {
     type Codec: BodyCodec<Self> + BodyCodec<Self::Response>;
 }
 
+/// Supplies the refusal of a call whose declaration names none.
+#[doc(hidden)]
+pub type RefusalOrDefault<R = PeerFailure> = R;
+
 /// The identity of a call.
 #[derive(Debug, Clone, Copy)]
 pub enum PeerCallId {
