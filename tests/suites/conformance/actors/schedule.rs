@@ -156,22 +156,28 @@ async fn a_due_time_in_the_past_fires_at_once() {
 /// dapr.md 2.9: sub-second precision of an instant is kept.
 #[tokio::test]
 async fn an_instant_with_nanoseconds_is_kept() {
-    let due = Utc::now() + chrono::Duration::milliseconds(1234);
+    let stage = stage().await;
+    let id = unique("instant");
+    let callback = format!("/actors/{CAT}/{id}/method/remind/r");
+
+    let wait = Duration::from_millis(1234);
     let begun = Instant::now();
-    let wait = (due - Utc::now()).to_std().expect("in the future");
-    let instants = fires(
-        json!({"dueTime": due.to_rfc3339_opts(SecondsFormat::Nanos, true)}),
-        1,
-        Duration::from_millis(500),
-    )
+    let due = (Utc::now() + wait).to_rfc3339_opts(SecondsFormat::Nanos, true);
+    let body = json!({"dueTime": due});
+    stage.node.remind(CAT, &id, "r", body).await;
+
+    let calls = stage.app.wait_for(1, &callback, TIMEOUT).await;
+    let fired = calls[0].started_at - begun;
+    // The due time is on the wall clock, and the firing is timed by the monotonic one.
+    let clock_drift = Duration::from_millis(50);
+    assert!(fired + clock_drift >= wait, "fired after {fired:?}");
+    time_limit::check("the firing", fired, wait + Duration::from_secs(1));
+
+    let quiet = Duration::from_millis(500);
+    stays(quiet, "the number of firings", 1, async || {
+        stage.app.count(&callback)
+    })
     .await;
-    let shift = begun.elapsed().min(Duration::from_millis(50));
-    assert!(
-        instants[0] + shift >= wait,
-        "at {:?}, due after {wait:?}",
-        instants[0]
-    );
-    time_limit::check("the firing", instants[0], wait + Duration::from_secs(1));
 }
 
 /// dapr.md 5.2: previous scheduled instant + period, so a slow callback makes the rest catch up and
