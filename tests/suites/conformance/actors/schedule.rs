@@ -12,10 +12,15 @@ use crate::stage::{CAT, stage, unique};
 /// Registers a reminder, waits for `count` firings and checks that no more follow. Returns their
 /// times since then.
 async fn fires(body: Value, count: usize, quiet: Duration) -> Vec<Duration> {
+    let _stage = stage().await;
+    fires_since(Instant::now(), body, count, quiet).await
+}
+
+/// Like [`fires`], but times the firings from `begun`.
+async fn fires_since(begun: Instant, body: Value, count: usize, quiet: Duration) -> Vec<Duration> {
     let stage = stage().await;
     let id = unique("fires");
     let callback = format!("/actors/{CAT}/{id}/method/remind/r");
-    let begun = Instant::now();
     stage.node.remind(CAT, &id, "r", body).await;
     let calls = stage.app.wait_for(count, &callback, TIMEOUT).await;
     let instants = calls.iter().map(|call| call.started_at - begun).collect();
@@ -156,28 +161,19 @@ async fn a_due_time_in_the_past_fires_at_once() {
 /// dapr.md 2.9: sub-second precision of an instant is kept.
 #[tokio::test]
 async fn an_instant_with_nanoseconds_is_kept() {
-    let stage = stage().await;
-    let id = unique("instant");
-    let callback = format!("/actors/{CAT}/{id}/method/remind/r");
-
+    // Start the shared node first, so that its start does not use up the wait.
+    let _stage = stage().await;
     let wait = Duration::from_millis(1234);
     let begun = Instant::now();
     let due = (Utc::now() + wait).to_rfc3339_opts(SecondsFormat::Nanos, true);
-    let body = json!({"dueTime": due});
-    stage.node.remind(CAT, &id, "r", body).await;
 
-    let calls = stage.app.wait_for(1, &callback, TIMEOUT).await;
-    let fired = calls[0].started_at - begun;
+    let body = json!({"dueTime": due});
+    let fired = fires_since(begun, body, 1, Duration::from_millis(500)).await[0];
+
     // The due time is on the wall clock, and the firing is timed by the monotonic one.
     let clock_drift = Duration::from_millis(50);
     assert!(fired + clock_drift >= wait, "fired after {fired:?}");
     time_limit::check("the firing", fired, wait + Duration::from_secs(1));
-
-    let quiet = Duration::from_millis(500);
-    stays(quiet, "the number of firings", 1, async || {
-        stage.app.count(&callback)
-    })
-    .await;
 }
 
 /// dapr.md 5.2: previous scheduled instant + period, so a slow callback makes the rest catch up and
