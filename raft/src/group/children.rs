@@ -18,7 +18,7 @@ use super::inner::{GroupsInner, report_failure};
 use super::replica::GroupReplica;
 use super::status::ReplicaRole;
 use crate::error::StartError;
-use crate::state::shared_rows;
+use crate::state::{fork, shared_rows};
 
 /// The initial delay between two campaigns. Once it has grown to `MAX_BACKOFF`, the normal election
 /// timeout takes over.
@@ -32,11 +32,14 @@ pub async fn open_on_change(inner: Weak<GroupsInner>, mut changes: watch::Receiv
     {
         match open_forks(&inner, &BTreeSet::new()).await {
             Ok(children) => {
-                for child in children
-                    .into_iter()
-                    .filter(|child| leads_parent(&inner, child))
-                {
-                    inner.tasks.lock().spawn(campaign(child));
+                for child in children {
+                    let is_proposer = has_proposed_split(&inner, &child);
+                    inner.tasks.lock().spawn(async move {
+                        // After an error, the normal election timeout takes over.
+                        if child.lead_alone().await.is_ok() && is_proposer {
+                            campaign(&child).await;
+                        }
+                    });
                 }
             }
             // Only log corruption, and keep running: the node is still needed to vote in its other
@@ -136,9 +139,11 @@ async fn open_forks(
     Ok(opened)
 }
 
-/// Whether this node leads the child's parent. The parent's owner has drained both halves, so the
-/// child's activations continue if the same node leads the child too.
-fn leads_parent(inner: &GroupsInner, child: &GroupReplica) -> bool {
+/// Whether this node has proposed the split that created `child`.
+///
+/// Only that node knows the running turns and the activations of both halves, so it should be the
+/// child's first leader, even if it has handed the parent to another node since.
+fn has_proposed_split(inner: &GroupsInner, child: &GroupReplica) -> bool {
     let parent = child
         .state
         .applied()
@@ -146,18 +151,19 @@ fn leads_parent(inner: &GroupsInner, child: &GroupReplica) -> bool {
         .ancestors
         .last()
         .map(|parent| GroupId::Partition(parent.partition));
+    let Some(parent) = parent.and_then(|parent| inner.replica(parent)) else {
+        return false;
+    };
 
-    parent
-        .and_then(|parent| inner.replica(parent))
-        .is_some_and(|parent| parent.leads())
+    // A term has one leader, so the term of the entry identifies its proposer.
+    let proposed_in = *parent.split_term.lock();
+    let split = fork::last_split(&*inner.stores.state, parent.state.prefixes().system);
+    matches!(split, Ok(Some(split)) if Some(split.leader_id.term) == proposed_in)
 }
 
 /// Campaigns repeatedly until the child has a leader. The other nodes open their replicas a moment
 /// later, so the first campaigns may find no voter.
-async fn campaign(child: Arc<GroupReplica>) {
-    // An error can be ignored: if the replica has stopped, the loop below ends by itself.
-    let _ = child.lead_alone().await;
-
+async fn campaign(child: &GroupReplica) {
     let mut backoff = Backoff::growing_by_half(INITIAL_BACKOFF, MAX_BACKOFF);
     while backoff.peek() < MAX_BACKOFF {
         let status = child.status();

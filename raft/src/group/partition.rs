@@ -158,7 +158,8 @@ impl PartitionReplica {
     }
 
     /// Splits the partition, and waits until that has been applied. The caller must have stopped
-    /// acting as the owner. Each node opens its replica of the child a moment later.
+    /// acting as the owner. Each node opens its replica of the child a moment later, and this node
+    /// campaigns to lead it.
     ///
     /// `split.forks` says whether to create the child. It is false only after a recovery, if the
     /// child exists already.
@@ -173,6 +174,12 @@ impl PartitionReplica {
                 "this copy of partition {} is damaged",
                 self.id()
             )));
+        }
+
+        // Recorded first, because the child may open before the proposal returns.
+        let replica = &self.source.replica;
+        if replica.leads() {
+            *replica.split_term.lock() = Some(replica.vote().leader_id.term);
         }
         self.propose(PartitionCommand::Split(split)).await.map(drop)
     }

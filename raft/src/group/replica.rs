@@ -114,6 +114,8 @@ pub struct GroupReplica {
     pub coalesced: Mutex<Option<CoalescedAck>>,
     /// Requests immediate heartbeats even though the group is quiescent.
     pub wake_signal: Notify,
+    /// The last term in which this replica has proposed a split, since the node started.
+    pub split_term: Mutex<Option<u64>>,
     leading: watch::Sender<bool>,
     /// The highest term whose leadership this replica has transferred, or tried to transfer.
     stopped_term: watch::Sender<u64>,
@@ -240,6 +242,7 @@ impl GroupReplica {
             promise,
             coalesced: Mutex::default(),
             wake_signal: Notify::new(),
+            split_term: Mutex::default(),
             leading: watch::Sender::new(false),
             stopped_term: watch::Sender::new(0),
             proposal_permits: Arc::new(Semaphore::new(max_proposals)),

@@ -10,7 +10,7 @@
 //! replica has voted in the child yet.
 
 use callboard_machine::partition::{PartitionRows, SplitCommand};
-use callboard_storage::{Error, StateTable, keyspace};
+use callboard_storage::{Error, StateDb, StateTable, keyspace};
 use callboard_types::GroupId;
 
 use super::group_state::GroupState;
@@ -85,6 +85,12 @@ pub fn write(
         id.encode(),
     );
     Ok(())
+}
+
+/// Returns the log id of the latest split of the replica whose system rows are at `system_prefix`.
+pub fn last_split(db: &dyn StateDb, system_prefix: u64) -> Result<Option<LogId>, Error> {
+    let row = db.get(StateTable::System, &keyspace::last_split(system_prefix))?;
+    row.map(|row| LogId::decode(&row)).transpose()
 }
 
 /// Gives the child the parent's intents (records of uncommitted reminder changes), because running

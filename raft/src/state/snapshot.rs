@@ -23,6 +23,7 @@ use bytes::Bytes;
 use callboard_storage::{Error, KeyValue, StateBatch, StateDb, StateTable, StateView, keyspace};
 use callboard_types::GroupId;
 
+use super::fork;
 use super::group_state::{AppliedState, GroupState};
 use super::range_view::RangeView;
 use super::row_prefixes::RowPrefixes;
@@ -105,10 +106,7 @@ pub struct StagedRows {
 impl StagedRows {
     /// Returns the log id of the partition's latest split.
     pub fn last_split(&self) -> Result<Option<LogId>, Error> {
-        let row = self
-            .db
-            .get(StateTable::System, &keyspace::last_split(self.row_prefix))?;
-        row.map(|row| LogId::decode(&row)).transpose()
+        fork::last_split(&*self.db, self.row_prefix)
     }
 }
 

@@ -315,6 +315,29 @@ async fn values_expire_by_the_clock_of_their_own_half() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_proposer_of_a_split_leads_the_child_even_if_the_parent_has_moved() {
+    let (cluster, [proposer, successor, _]) = fed_cluster().await;
+
+    // No node can open the child while these locks are held.
+    let mut holdings = Vec::new();
+    for number in cluster.numbers() {
+        holdings.push(cluster.groups(number).inner.holdings.lock().await);
+    }
+    split(&cluster.partition(proposer), 2).await;
+    await_cats(cluster.groups(successor), 0, 2).await;
+    cluster
+        .groups(proposer)
+        .transfer_leader(P0, cluster.replica(successor, P0))
+        .await
+        .unwrap();
+    leading(cluster.groups(successor), 0).await;
+    drop(holdings);
+
+    assert_eq!(cluster.leader(P1).await, proposer);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_has_only_the_rows_of_its_half() {
     let (mut cluster, [leader, ..]) = fed_cluster().await;
     split(&cluster.partition(leader), 2).await;
