@@ -33,6 +33,7 @@ pub enum Scenario {
     WorkflowCrashes,
     SplitCrashes,
     SleepThroughSplits,
+    RestartsDuringSplits,
     HandoverCrashes,
     Gateways,
     /// Three nodes with blocked ports. Each bit blocks one direction: the low six for TCP, the next
@@ -195,11 +196,11 @@ impl Plan {
         let scenario = scenario_for(seed);
         let is_split_scenario = matches!(
             scenario,
-            Scenario::SplitCrashes | Scenario::SleepThroughSplits
+            Scenario::SplitCrashes | Scenario::SleepThroughSplits | Scenario::RestartsDuringSplits
         );
         let will_split = match seed {
             ..LONG_TURNS | EVENTS..SPLITS => false,
-            LONG_TURNS..EVENTS => seed % 8 < 4 && !seed.is_multiple_of(4),
+            LONG_TURNS..EVENTS => matches!(seed % 8, 1..=4),
             SPLITS..WORKFLOWS => true,
             WORKFLOWS.. => is_split_scenario || seed % 3 == 2,
         };
@@ -284,7 +285,10 @@ impl Plan {
 
     /// Whether the run has faults, rather than only planned changes.
     pub fn has_faults(&self) -> bool {
-        self.scenario != Scenario::PlannedMoves
+        !matches!(
+            self.scenario,
+            Scenario::PlannedMoves | Scenario::RestartsDuringSplits
+        )
     }
 
     /// Returns the maximum difference between the wall clocks of two machines.
@@ -302,6 +306,7 @@ fn scenario_for(seed: u64) -> Scenario {
     match seed {
         GATEWAYS..CLOSED_PORTS => Scenario::Gateways,
         CLOSED_PORTS..LONG_TURNS => Scenario::ClosedPorts((seed - CLOSED_PORTS) as u16 % (1 << 12)),
+        LONG_TURNS..EVENTS if seed % 8 == 4 => Scenario::RestartsDuringSplits,
         LONG_TURNS..EVENTS => match seed % 4 {
             0 | 1 => Scenario::PlannedMoves,
             2 => Scenario::HandoverCrashes,

@@ -131,6 +131,7 @@ fn run_scenario(cluster: &mut SimCluster, hosts: Vec<Host>) -> Verdict {
         }
         Scenario::SplitCrashes => splits::split_crashes(cluster, &hosts),
         Scenario::SleepThroughSplits => splits::sleep_through_splits(cluster, &hosts),
+        Scenario::RestartsDuringSplits => restarts_during_splits(cluster, &hosts),
         Scenario::HandoverCrashes => handovers::handover_crashes(cluster, &hosts),
         Scenario::Gateways => gateways::gateways(cluster, &hosts),
     }
@@ -241,21 +242,47 @@ fn planned_moves(cluster: &mut SimCluster) -> Verdict {
                 "a node may be stopped",
                 tolerates_node_failure,
             )?;
-            world.client_hosts.lock().remove(&host);
-            cluster.run_for(Duration::from_millis(5))?;
-            cluster.terminate(host);
-            if !cluster.run_until(seconds(15), |cluster| !cluster.is_running(host))? {
-                return Err(format!("node {host} does not stop"));
-            }
+            planned_stop(cluster, host)?;
             cluster.run_for(world.with_rng(faults::random_duration) / 2)?;
         }
 
-        restart(cluster, host);
-        cluster.expect_service(&[vec![host]], SETTLE_TIMEOUT, "after a planned start")?;
-        world.client_hosts.lock().insert(host);
+        planned_start(cluster, host)?;
     }
 
     expect_no_failed_call(cluster)
+}
+
+/// Doubles the partitions three times, and each time restarts the node that has just committed a
+/// split, while the child has no leader yet. No call may fail.
+fn restarts_during_splits(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
+    for partitions in [2, 4, 8] {
+        let host = splits::run_until_first_child(cluster, hosts, partitions)?;
+        planned_stop(cluster, host)?;
+        planned_start(cluster, host)?;
+        settle(cluster)?;
+    }
+
+    expect_no_failed_call(cluster)
+}
+
+/// Takes a node away from the clients, and stops it gracefully.
+fn planned_stop(cluster: &mut SimCluster, host: Host) -> Verdict {
+    cluster.world.client_hosts.lock().remove(&host);
+    cluster.run_for(Duration::from_millis(5))?;
+
+    cluster.terminate(host);
+    if !cluster.run_until(seconds(15), |cluster| !cluster.is_running(host))? {
+        return Err(format!("node {host} does not stop"));
+    }
+    Ok(())
+}
+
+/// Starts a node, and gives it to the clients when it serves.
+fn planned_start(cluster: &mut SimCluster, host: Host) -> Verdict {
+    restart(cluster, host);
+    cluster.expect_service(&[vec![host]], SETTLE_TIMEOUT, "after a planned start")?;
+    cluster.world.client_hosts.lock().insert(host);
+    Ok(())
 }
 
 fn expect_no_failed_call(cluster: &SimCluster) -> Verdict {

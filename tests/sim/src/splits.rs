@@ -115,6 +115,28 @@ pub fn sleep_through_splits(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict
     })
 }
 
+/// Requests `count` partitions, and returns the first node that creates a child, at that moment.
+pub fn run_until_first_child(
+    cluster: &mut SimCluster,
+    hosts: &[Host],
+    count: u32,
+) -> Verdict<Host> {
+    let before: Vec<_> = hosts
+        .iter()
+        .map(|host| (*host, stored_group_count(*host)))
+        .collect();
+    let host_with_child = || {
+        before
+            .iter()
+            .find(|(host, groups)| stored_group_count(*host) > *groups)
+            .map(|(host, _)| *host)
+    };
+
+    request_partitions(cluster, hosts[0], count)?;
+    cluster.run_until(SPLIT_TIMEOUT, |_| host_with_child().is_some())?;
+    host_with_child().ok_or_else(|| "no partition splits".to_owned())
+}
+
 fn request_partitions(cluster: &mut SimCluster, host: Host, count: u32) -> Verdict {
     match cluster.block_on(SimCluster::operator_request(
         host,

@@ -93,6 +93,13 @@ fn long_and_nested_turns_outlive_planned_moves_and_no_crash_repeats_them() {
     expect_no_failure(first..first + count);
 }
 
+/// These seeds combine restarts during splits with a delay of 75 ms, at which the child is elected
+/// after the stopping node has begun its hand-over.
+#[test]
+fn a_node_that_stops_during_a_split_hands_over_the_child() {
+    expect_no_failure([36, 124, 212, 300].into_iter().map(|run| LONG_TURNS + run));
+}
+
 #[test]
 fn gateways_serve_while_their_home_nodes_fail() {
     let first = number("CALLBOARD_SIM_FROM").unwrap_or(1);

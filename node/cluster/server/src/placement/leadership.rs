@@ -25,6 +25,9 @@ use crate::joined_node::JoinedNode;
 const MAX_CONTACT_AGE: Duration = Duration::from_millis(500);
 /// How long a hand-over waits for a response from the next leader.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a stopping node waits for a committed split to finish, which takes a flush of the store,
+/// an election and a claim.
+const SPLIT_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The response time above which a node counts as slow. Calls wait for several of its responses
 /// during a hand-over, and as a leader it would hardly keep its lease.
@@ -187,14 +190,10 @@ impl GroupLeadership {
     pub async fn stop(&self, turn_deadline: Instant) {
         let _set_before = self.turn_deadline.set(turn_deadline);
         let mut visited = BTreeSet::new();
-        loop {
-            let held = self
-                .joined
-                .groups()
-                .statuses()
-                .into_iter()
-                .map(|status| status.group);
-            let groups: Vec<_> = held.filter(|group| visited.insert(*group)).collect();
+        while !self.joined.tasks().is_stopping() {
+            // A group may elect this node after its first visit, as the child of a split does.
+            let mut groups = self.joined.groups().statuses();
+            groups.retain(|status| visited.insert(status.group) || self.needs_this_node(status));
             if groups.is_empty() {
                 return;
             }
@@ -202,15 +201,15 @@ impl GroupLeadership {
             futures_util::future::join_all(
                 groups
                     .into_iter()
-                    .map(|group| self.hand_over_until_done(group)),
+                    .map(|status| self.hand_over_until_done(status.group)),
             )
             .await;
             self.wait_for_running_split().await;
         }
     }
 
-    /// Waits briefly for a split that has just happened here to finish, because the new partition
-    /// is about to elect this node, and must then be handed over too.
+    /// Waits for a split that has just happened here to finish, because the new partition is
+    /// about to elect this node, and must then be handed over too.
     async fn wait_for_running_split(&self) {
         let has_split = |parent: HashRange| {
             self.joined
@@ -225,9 +224,7 @@ impl GroupLeadership {
                 .running_split()
                 .is_some_and(|(parent, _)| has_split(parent))
         });
-        let _in_time = tokio::time::timeout(RESPONSE_TIMEOUT, has_row)
-            .await
-            .is_ok();
+        let _in_time = tokio::time::timeout(SPLIT_TIMEOUT, has_row).await.is_ok();
     }
 
     /// Retries the hand-over of `group` until the group does not need this node.
