@@ -175,7 +175,8 @@ lint: tools ## formatting, workflows, licences and sources of libraries, clippy 
 		"$$tools/actionlint" -shellcheck= -pyflakes= .github/workflows/*.yml; \
 		"$$tools/cargo-deny" --frozen check --config .cargo/deny.toml licenses sources
 	@$(PROGRESS) cargo clippy --locked --workspace --all-targets -- -D warnings
-	@RUSTDOCFLAGS='-D warnings' $(PROGRESS) cargo doc --locked --workspace --lib --no-deps --document-private-items
+	@RUSTDOC="$(CURDIR)/.ci/rustdoc" RUSTDOCFLAGS='-D warnings' \
+		$(PROGRESS) cargo doc --locked --workspace --lib --no-deps --document-private-items
 
 ci: ## what must pass before anything lands
 	@.ci/run
