@@ -214,3 +214,39 @@ fn compute_user(request: &RegistryRequest) -> String {
 fn max_concurrent_hashes() -> usize {
     std::thread::available_parallelism().map_or(1, |cpus| cpus.get().div_ceil(2))
 }
+
+#[cfg(test)]
+mod tests {
+    use callboard_registry_core::Verb;
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn concurrent_hashes_are_limited_even_if_their_clients_disconnect() {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .max_blocking_threads(1)
+            .build()
+            .unwrap();
+        let _entered = runtime.enter();
+        let settings = Arc::new(SharedSettings::new(RegistrySettings::default()));
+        let runner = HandlerRunner::new(Arc::default(), settings, Tasks::new());
+        let login = RegistryRequest::internal(Verb::Post, &["v4", "token"], "", "", 0);
+
+        // No hash can end while the only blocking thread is occupied.
+        let (release, released) = oneshot::channel::<()>();
+        let _occupied = spawn_blocking(move || released.blocking_recv());
+        let cpus = std::thread::available_parallelism().unwrap().get();
+        let mut admitted = 0;
+        for _ in 0..2 * cpus {
+            let hashing = runner.draft_with_hashing(&login, |_| admitted += 1);
+            assert!(hashing.now_or_never().is_none());
+        }
+        assert_eq!(admitted, cpus.div_ceil(2));
+
+        drop(release);
+        runtime.block_on(runner.draft_with_hashing(&login, |_| admitted += 1));
+        assert_eq!(admitted, cpus.div_ceil(2) + 1);
+    }
+}
