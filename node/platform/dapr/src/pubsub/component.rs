@@ -234,10 +234,10 @@ impl PubsubComponent {
     ) -> Result<Self, Error> {
         let values = ExpandedSettings::new(settings, user)?;
         let group = values.find(GROUP).map_or(user.app_id, |(_, group)| group);
-        let rules =
-            PubsubRules::read(BrokerKind::from_component_type(kind), user.app_id, |name| {
-                values.find(&[name]).map(|(_, value)| value)
-            })?;
+        let broker = BrokerKind::from_component_type(kind);
+        let rules = PubsubRules::read(broker, user.app_id, |name| {
+            values.find(&[name]).map(|(_, value)| value)
+        })?;
         let group = rules.group.as_deref().unwrap_or(group);
 
         if rules
@@ -253,6 +253,12 @@ impl PubsubComponent {
             }
         }
 
+        let mut broker_settings = values.with_rules(values.broker_settings()?, &rules);
+        if broker == BrokerKind::Redis && values.disables_redelivery() {
+            broker_settings.max_attempts.get_or_insert(1);
+            broker_settings.processing_timeout = None;
+        }
+
         let has_namespace = settings
             .iter()
             .any(|(_, value)| value.contains("{namespace}"));
@@ -264,7 +270,7 @@ impl PubsubComponent {
             is_local: kind == IN_MEMORY,
             group: group.to_owned(),
             is_group_ephemeral: !user.uuid.is_empty() && group.contains(user.uuid),
-            settings: values.with_rules(values.broker_settings()?, &rules),
+            settings: broker_settings,
             rules,
             ignored: settings
                 .iter()
@@ -449,6 +455,15 @@ impl ExpandedSettings {
                 .is_second_word(ORDER, "topic or none", ["topic", "none"])?
                 .unwrap_or(false),
         })
+    }
+
+    /// Whether `redeliverInterval` or `processingTimeout` is zero. Dapr's component for Redis then
+    /// delivers an event once, and sets no deadline for its handler.
+    fn disables_redelivery(&self) -> bool {
+        [FIRST_RETRY, PROCESSING_TIMEOUT]
+            .into_iter()
+            .filter_map(|names| self.find(names))
+            .any(|(_, text)| parse_duration(text) == Some(Duration::ZERO))
     }
 
     /// Fills in the settings that the file gives only under broker-specific names.

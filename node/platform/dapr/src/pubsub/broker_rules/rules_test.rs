@@ -95,6 +95,18 @@ fn the_page_has_exactly_the_lines_of_the_table() {
 #[test]
 fn a_setting_of_a_broker_does_what_our_own_does() {
     for (theirs, ours) in [
+        ("redis?redeliverInterval=0", "maxDeliveryCount=1"),
+        ("redis?processingTimeout=0s", "maxDeliveryCount=1"),
+        (
+            "redis?redeliverInterval=0&processingTimeout=5s",
+            "maxDeliveryCount=1",
+        ),
+        (
+            "redis?processingTimeout=0&maxDeliveryCount=3",
+            "maxDeliveryCount=3",
+        ),
+        ("redis?processingTimeout=5s", "processingTimeout=5s"),
+        ("callboard?processingTimeout=0", ""),
         (
             "rabbitmq?autoAck=true&maxLen=5",
             "maxDeliveryCount=1&maxLenApprox=5",

@@ -108,7 +108,7 @@ pub(super) const SETTINGS: &[BrokerRule<SettingEffect>] = &[
         REDIS,
         &["redeliverInterval", "processingTimeout"],
         None,
-        "the first pause, and the longest time of an attempt",
+        "the first pause, and the longest time of an attempt; if either is 0, one attempt",
     ),
     rule(
         REDIS,
