@@ -32,6 +32,9 @@ pub(crate) struct ResourceDocument {
     spec: serde_yaml_ng::Value,
     #[serde(default)]
     pub scopes: Option<Vec<String>>,
+    /// Whether the file has `scopes` below `spec`, where Dapr ignores them.
+    #[serde(skip)]
+    pub has_nested_scopes: bool,
     #[serde(default)]
     auth: Option<ResourceAuth>,
     /// The whole document, including unknown fields, for finding misspellings.
@@ -314,7 +317,7 @@ impl ResourceDocument {
     /// Reads a document of a resource directory. Returns `None` if it has only comments, or is a
     /// file of Docker Compose.
     pub(crate) fn parse(text: &str) -> Result<Option<Self>, String> {
-        let Some(document) = Self::parse_configuration(text)? else {
+        let Some(mut document) = Self::parse_configuration(text)? else {
             return Ok(None);
         };
 
@@ -330,6 +333,7 @@ impl ResourceDocument {
             return Err(format!("a {} without metadata.name", document.kind));
         }
 
+        document.adopt_nested_scopes();
         if ["Component", "HTTPEndpoint", "Subscription", WORKFLOW_POLICY]
             .contains(&document.kind.as_str())
             && let Some(reason) = misspelling::find_misplaced_restriction(&document.whole)
@@ -340,6 +344,30 @@ impl ResourceDocument {
             ));
         }
         Ok(Some(document))
+    }
+
+    /// Takes `spec.scopes` as the scopes, if it is a list of names that no other list contradicts.
+    /// Otherwise it remains a misplaced restriction.
+    ///
+    /// This does not apply to policies, because scopes would remove them from other apps.
+    fn adopt_nested_scopes(&mut self) {
+        if !["Component", "HTTPEndpoint", "Subscription"].contains(&self.kind.as_str()) {
+            return;
+        }
+        let Some(Ok(nested)) = self.spec.get("scopes").map(Vec::<String>::deserialize) else {
+            return;
+        };
+        if self.scopes.as_ref().is_some_and(|scopes| *scopes != nested) {
+            return;
+        }
+
+        self.scopes = Some(nested);
+        self.has_nested_scopes = true;
+        for spec in [&mut self.spec, &mut self.whole["spec"]] {
+            if let Some(fields) = spec.as_mapping_mut() {
+                fields.remove("scopes");
+            }
+        }
     }
 
     /// Reads a document of a Configuration file. As in Dapr, it needs neither a kind nor a name.

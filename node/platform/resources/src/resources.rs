@@ -333,6 +333,7 @@ impl Resources {
             documents,
             texts,
             mut complaints,
+            warnings,
             may_define_store: names_stores,
             may_define_pubsub: names_pubsubs,
             secret_stores,
@@ -371,6 +372,7 @@ impl Resources {
             .secrets
             .check_names(&secret_stores, &secrets)
             .map_err(Error::WithoutEffect)?;
+        resources.warnings.extend(warnings);
         resources
             .warnings
             .extend(orphaned_subscription_warnings(&resources));

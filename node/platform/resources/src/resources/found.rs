@@ -26,6 +26,8 @@ pub(super) struct FoundDocuments {
     pub texts: BTreeMap<ResourceKey, String>,
     /// The documents and files that are broken or partly ignored.
     pub complaints: Vec<IgnoredResource>,
+    /// Warnings about documents, also about those for other apps.
+    pub warnings: Vec<String>,
     /// Whether any document is a state store, even one for another app.
     pub may_define_store: bool,
     /// Whether any document is a pub/sub component, even one for another app.
@@ -124,6 +126,13 @@ impl FoundDocuments {
             self.secret_stores.insert(name.clone());
         }
 
+        if document.has_nested_scopes {
+            self.warnings.push(format!(
+                "{}: {kind} {name:?} has scopes below spec. Dapr ignores them there, but here \
+                 they apply: put them beside spec, or remove them",
+                path.display()
+            ));
+        }
         if !document.is_for(reader) {
             tracing::debug!(
                 kind,

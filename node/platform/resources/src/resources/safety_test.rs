@@ -148,6 +148,26 @@ fn a_mistake_in_an_encrypted_store_never_leaves_a_store_without_encryption() {
 }
 
 #[test]
+fn scopes_below_spec_apply_with_a_warning() {
+    // The numbers of stores, warnings and errors.
+    for (scopes, expected) in [
+        ("[app, 7]", (1, 1, 0)),
+        ("[other]", (0, 1, 0)),
+        ("[app]\nscopes: [app]", (1, 1, 0)),
+        ("[app]\nscopes: [other]", (0, 0, 1)),
+        ("[other]\nscopes: [app]", (0, 0, 1)),
+        ("other", (0, 0, 1)),
+    ] {
+        let text = format!(
+            "kind: Component\nmetadata: {{name: s}}\nspec:\n  type: state.redis\n  scopes: {scopes}"
+        );
+        let found = read(&text, "").unwrap();
+        let counts = (found.stores.len(), found.warnings.len(), found.faults.len());
+        assert_eq!(counts, expected, "{scopes}");
+    }
+}
+
+#[test]
 fn a_denied_component_is_not_used() {
     let store = "kind: Component\nmetadata: {name: s}\nspec: {type: state.redis, version: v1}";
     for (denied, stores) in [
