@@ -96,7 +96,9 @@ impl ResourceSource {
     ///
     /// As [`Resources::load`].
     pub fn load(&self) -> Result<Resources, Error> {
-        self.check_unused_rules()?;
+        for unused in self.find_unused_rules()? {
+            tracing::warn!("{unused}");
+        }
         let resources = self.with_default_store(Resources::load(
             &self.directories,
             &self.configurations,
@@ -122,16 +124,15 @@ impl ResourceSource {
         Ok(resources)
     }
 
-    /// Looks for Configurations with rules in the resource directories, where they do not count. If
-    /// the user has named a Configuration, the others may be for other apps, and the log only names
-    /// them.
-    fn check_unused_rules(&self) -> Result<(), Error> {
+    /// Finds Configurations with rules in the resource directories, where they do not count.
+    fn find_unused_rules(&self) -> Result<Vec<ResourceFault>, Error> {
         let config_paths: Vec<_> = self
             .configurations
             .iter()
             .filter_map(|path| path.canonicalize().ok())
             .collect();
 
+        let mut unused = Vec::new();
         for (path, text) in ResourceFiles::read(&self.directories, &[], |_| None)?.resources {
             let has_rules = document::split(&text)
                 .into_iter()
@@ -145,17 +146,13 @@ impl ResourceSource {
                 continue;
             }
 
-            let message = format!(
-                "{}: the rules of this Configuration count only if --config names it",
-                path.display()
-            );
-            if !self.has_config_flag {
-                let remedy = "if they are for another app, give --config=/dev/null";
-                return Err(Error::WithoutEffect(format!("{message}; {remedy}")));
-            }
-            tracing::warn!("{message}");
+            unused.push(ResourceFault {
+                subject: path.display().to_string(),
+                reason: "the rules of this Configuration count only if --config names it"
+                    .to_owned(),
+            });
         }
-        Ok(())
+        Ok(unused)
     }
 
     /// Whether a file may encrypt the state store with the default name. If so, the unencrypted
@@ -211,8 +208,18 @@ impl ResourceSource {
     ///
     /// As [`Resources::load`].
     pub fn check(&self) -> Result<ResourceCheck, Error> {
-        self.check_unused_rules()?;
         let mut found = Resources::check(&self.directories, &self.configurations, self.reader())?;
+
+        for mut unused in self.find_unused_rules()? {
+            // If the user has named a Configuration, the others are probably for other apps.
+            if self.has_config_flag {
+                tracing::warn!("{unused}");
+            } else {
+                unused.reason += "; if they are for another app, give --config=/dev/null";
+                found.faults.push(unused);
+            }
+        }
+
         if !self.confirms_built_in_broker {
             found.faults.extend(
                 found

@@ -376,18 +376,19 @@ fn middleware_keeps_its_state_and_cannot_be_taken_from_its_pipeline() {
 }
 
 #[test]
-fn rules_in_a_resource_folder_stop_a_node_whose_user_names_no_configuration() {
+fn rules_that_no_flag_names_fail_the_check_but_stop_no_start() {
     let rules =
         "kind: Configuration\nmetadata: {name: c}\nspec: {accessControl: {defaultAction: deny}}";
     let mut scene = ReloadScene::of(&[("c.yaml", rules)]);
+    assert_eq!(scene.source.check().unwrap().faults, []);
+
     scene.source.has_config_flag = false;
-    assert!(
-        matches!(scene.source.load(), Err(Error::WithoutEffect(_)))
-            && scene.source.check().is_err()
-    );
+    assert!(scene.source.load().unwrap().configuration.access.is_none());
+    assert_eq!(scene.source.check().unwrap().faults.len(), 1);
+
     scene.write(
         "c.yaml",
         "kind: Configuration\nmetadata: {name: c}\nspec: {tracing: {samplingRate: '1'}}",
     );
-    assert!(scene.source.load().is_ok());
+    assert_eq!(scene.source.check().unwrap().faults, []);
 }
