@@ -2,5 +2,5 @@
 
 callboard_base::problem_kinds! {
     /// Requests were refused, because the `partitionBy` of a state store does not fit its values.
-    STORE_REFUSED = warning("store-refused", 320);
+    STORE_REFUSED = warning("store-refused", 320).mergeable();
 }

@@ -4,7 +4,7 @@
 
 callboard_base::problem_kinds! {
     /// A subscription of an app gets no events.
-    SUBSCRIPTION_REFUSED = warning("subscription-refused", 360);
+    SUBSCRIPTION_REFUSED = warning("subscription-refused", 360).mergeable();
     /// An app does not list its subscriptions, so the ingress blocks outside requests only to the
     /// subscription routes that were last known.
     SUBSCRIPTIONS_UNKNOWN = warning("subscriptions-unknown", 370);

@@ -3,7 +3,7 @@
 //!
 //! The status, the console, the metric and the log all show this list, and add nothing to it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use callboard_base::problems::{Problem, kinds};
 use callboard_cluster_core::view::NodePresence;
@@ -21,11 +21,14 @@ use crate::shared_dir::SHARED_STORE;
 /// The maximum number of listed problems of one kind. A wrong firewall rule may affect each pair of
 /// nodes.
 const MAX_PER_KIND: usize = 20;
+/// The maximum number of nodes that the text of a merged problem names.
+const MAX_NAMED_NODES: usize = 5;
 
 /// A problem, and where it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterProblem {
-    /// The affected node, or `None` if the problem concerns the whole cluster.
+    /// The affected node, or `None` if the problem concerns the whole cluster. A merged problem
+    /// has the first of its nodes.
     pub node: Option<NodeId>,
     /// The problem, whose text names the node.
     pub problem: Problem,
@@ -42,6 +45,7 @@ pub fn find_problems(survey: &ClusterSurvey) -> Vec<ClusterProblem> {
     };
 
     search.add_reported();
+    search.check_reminders();
     search.check_lost_writes();
     search.check_majorities(&health);
     search.check_leaders(&health, &summary);
@@ -114,22 +118,58 @@ impl ProblemSearch<'_> {
 
     fn add_reported(&mut self) {
         let survey = self.survey;
+        let mut equal_reports = BTreeMap::<_, Vec<_>>::new();
         for (node, report) in &survey.reports {
             for problem in &report.problems {
                 if problem.kind.is_cluster_wide() {
                     self.add_for_cluster([problem.clone()]);
-                } else {
-                    let description = format!("on {}, {}", survey.name(*node), problem.what);
-                    self.add_for_node(
-                        *node,
-                        Problem {
-                            what: description,
-                            ..problem.clone()
-                        },
+                } else if problem.kind.is_mergeable() {
+                    let key = (
+                        problem.kind,
+                        &problem.subject,
+                        &problem.what,
+                        &problem.advice,
                     );
+                    equal_reports.entry(key).or_default().push((*node, problem));
+                } else {
+                    self.add_merged(&[(*node, problem)]);
                 }
             }
+        }
 
+        for reports in equal_reports.values() {
+            self.add_merged(reports);
+        }
+    }
+
+    /// Adds one entry for a problem that one or more nodes have reported.
+    fn add_merged(&mut self, reports: &[(NodeId, &Problem)]) {
+        let Some(&(first_node, first)) = reports.first() else {
+            return;
+        };
+
+        let named = reports.iter().take(MAX_NAMED_NODES);
+        let names: Vec<_> = named.map(|(node, _)| self.survey.name(*node)).collect();
+        let others = match reports.len() - names.len() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+
+        let problems = reports.iter().map(|(_, problem)| problem);
+        let merged = Problem {
+            what: format!("on {}{others}, {}", names.join(", "), first.what),
+            since: problems.clone().filter_map(|problem| problem.since).min(),
+            count: problems
+                .map(|problem| problem.count)
+                .fold(0, u64::saturating_add),
+            ..first.clone()
+        };
+        self.add_for_node(first_node, merged);
+    }
+
+    fn check_reminders(&mut self) {
+        let survey = self.survey;
+        for (node, report) in &survey.reports {
             for (actor_type, count) in &report.waiting_reminders {
                 let description = format!(
                     "{count} due reminders of the type {actor_type} wait on {}, because the \

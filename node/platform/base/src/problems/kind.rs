@@ -33,6 +33,7 @@ pub struct ProblemKind {
     name: &'static str,
     is_critical: bool,
     is_cluster_wide: bool,
+    is_mergeable: bool,
 }
 
 impl ProblemKind {
@@ -51,6 +52,7 @@ impl ProblemKind {
             name,
             is_critical: false,
             is_cluster_wide: false,
+            is_mergeable: false,
         }
     }
 
@@ -59,6 +61,15 @@ impl ProblemKind {
     pub const fn cluster_wide(self) -> Self {
         Self {
             is_cluster_wide: true,
+            ..self
+        }
+    }
+
+    /// Marks a kind whose cause several nodes may share, such as a resource file.
+    #[must_use]
+    pub const fn mergeable(self) -> Self {
+        Self {
+            is_mergeable: true,
             ..self
         }
     }
@@ -80,5 +91,10 @@ impl ProblemKind {
     /// Whether the status lists each subject once, without the nodes that have reported it.
     pub const fn is_cluster_wide(self) -> bool {
         self.is_cluster_wide
+    }
+
+    /// Whether the status lists equal reports once, with the names of their nodes.
+    pub const fn is_mergeable(self) -> bool {
+        self.is_mergeable
     }
 }

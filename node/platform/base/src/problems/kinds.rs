@@ -43,10 +43,10 @@ problem_kinds! {
     /// A node cannot reach a port of another node.
     LINK_BLOCKED = warning("link-blocked", 260);
     /// A resource file has an error, or the files cannot be used together.
-    RESOURCE_INVALID = warning("resource-invalid", 310);
+    RESOURCE_INVALID = warning("resource-invalid", 310).mergeable();
     /// A Component names a broker on another host, and the user has not said that the built-in one
     /// is meant.
-    BROKER_NOT_REACHED = warning("broker-not-reached", 330);
+    BROKER_NOT_REACHED = warning("broker-not-reached", 330).mergeable();
     /// The `/dapr/config` of an app has an error, so the app hosts no actors.
     ACTOR_CONFIG_REFUSED = warning("actor-config-refused", 340);
     /// An app has as many subscriptions, services or instances as one app may have, or the cache of

@@ -1227,6 +1227,25 @@ fn reported_problems_are_sorted_merged_and_bounded() {
 }
 
 #[test]
+fn the_problem_of_a_component_is_listed_once_with_its_nodes() {
+    use callboard_base::problems::kinds::{BROKER_NOT_REACHED, RESOURCE_INVALID};
+
+    for kind in [BROKER_NOT_REACHED, RESOURCE_INVALID] {
+        let mut survey = three();
+        for (node, what, since) in [(1, "fails", 9), (2, "differs", 1), (3, "fails", 7)] {
+            let problem = Problem::new(kind, what, "act").with_subject("bus");
+            report(&mut survey, node).problems = vec![problem.since(Timestamp(since))];
+        }
+
+        assert_eq!(
+            texts(&survey),
+            ["on n1, n3, fails: act", "on n2, differs: act"]
+        );
+        assert_eq!(find_problems(&survey)[0].problem.since, Some(Timestamp(7)));
+    }
+}
+
+#[test]
 fn a_drained_node_may_be_switched_off_but_not_one_that_still_has_a_replica() {
     let leaving = |node| {
         (
