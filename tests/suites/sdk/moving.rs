@@ -189,6 +189,16 @@ fn fill(redis: &RedisServer) {
     redis.ask(&["SET", "shire||plain", "old"]);
     redis.save_many(1_000);
     redis.ask(&["XADD", "orders", "*", "data", "1"]);
+    redis.ask(&["XGROUP", "CREATE", "orders", "shire", "0"]);
+    redis.ask(&[
+        "XREADGROUP",
+        "GROUP",
+        "shire",
+        "sam",
+        "STREAMS",
+        "orders",
+        ">",
+    ]);
     redis.ask(&["SET", "lock||shire||door", "me"]);
     redis.ask(&["HSET", "session", "user", "sam"]);
 
@@ -251,6 +261,10 @@ async fn a_python_app_finds_what_dapr_had_in_redis() {
         .expect("a dry run");
     assert!(
         counted.contains("1003") && counted.contains("no state of Dapr: 3"),
+        "{counted}"
+    );
+    assert!(
+        counted.contains("orders: 1 not acknowledged by shire"),
         "{counted}"
     );
     assert!(exported(&node).is_empty() && warns(&node));

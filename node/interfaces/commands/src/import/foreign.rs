@@ -7,6 +7,7 @@
 //!   dapr_keys    what a key of Dapr means: a value, reminders, or nothing to import
 //!   reminders    the formats in which Dapr stores reminders
 //!   workflows    which of Dapr's workflows have not ended
+//!   streams      which streams of pub/sub have unread events
 //!   history      which rows an earlier import has covered
 //!   survey       counts the rows, and keeps the first errors
 //! ```
@@ -40,6 +41,7 @@ use crate::store_layout::SourceLayout;
 use dapr_keys::{DaprKeyOptions, DaprKeys, short_digest};
 use line::ImportLine;
 use redis_scan::RedisSource;
+use streams::UnreadStreams;
 use survey::ImportSurvey;
 
 mod dapr_keys;
@@ -47,6 +49,7 @@ mod history;
 mod line;
 mod redis_scan;
 mod reminders;
+mod streams;
 mod survey;
 mod workflows;
 
@@ -189,6 +192,7 @@ fn check_rows(
     }
 
     survey.print(out)?;
+    input.unread_streams.print(out)?;
     ensure!(
         skip_unreadable || !survey.has_errors(),
         "some rows cannot be read, so nothing is imported. Correct them, or give --skip-unreadable"
@@ -230,6 +234,7 @@ struct ImportInput {
     lines: File,
     count: u64,
     keys: DaprKeys,
+    unread_streams: UnreadStreams,
 }
 
 impl ImportInput {
@@ -249,9 +254,10 @@ impl ImportInput {
 
         let unknown_total = 0;
         let mut names = Vec::new();
+        let mut unread_streams = UnreadStreams::default();
         let name = match source {
             ForeignSource::Redis(redis) => {
-                redis.scan(&mut |line, total| add(&line.to_bytes(), total))?;
+                unread_streams = redis.scan(&mut |line, total| add(&line.to_bytes(), total))?;
                 names.extend(redis.run_name());
                 redis.name()
             }
@@ -273,6 +279,7 @@ impl ImportInput {
             lines,
             count,
             keys,
+            unread_streams,
         })
     }
 

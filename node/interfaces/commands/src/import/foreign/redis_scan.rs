@@ -24,6 +24,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::line::{DaprRow, ImportLine};
+use super::streams::UnreadStreams;
 
 /// The number of keys requested by each `SCAN`.
 const SCAN_COUNT: usize = 256;
@@ -115,13 +116,13 @@ impl RedisSource {
         ))
     }
 
-    /// Passes every key of every server to `sink`.
-    pub fn scan(&self, sink: &mut RedisKeySink<'_>) -> anyhow::Result<()> {
+    /// Passes every key of every server to `sink`, and returns the streams with unread events.
+    pub fn scan(&self, sink: &mut RedisKeySink<'_>) -> anyhow::Result<UnreadStreams> {
         self.scan_servers(sink)
             .with_context(|| format!("read {}", self.name()))
     }
 
-    fn scan_servers(&self, sink: &mut RedisKeySink<'_>) -> anyhow::Result<()> {
+    fn scan_servers(&self, sink: &mut RedisKeySink<'_>) -> anyhow::Result<UnreadStreams> {
         let servers = self.servers()?;
         let mut total: u64 = 0;
         for server in &servers {
@@ -129,6 +130,7 @@ impl RedisSource {
             total += cmd("DBSIZE").query::<u64>(&mut connection)?;
         }
 
+        let mut streams = UnreadStreams::default();
         for server in &servers {
             let mut connection = connect(server)?;
             let mut cursor = 0_u64;
@@ -138,7 +140,9 @@ impl RedisSource {
                     .arg("COUNT")
                     .arg(SCAN_COUNT)
                     .query(&mut connection)?;
-                read_page(&mut connection, keys, &mut |line| sink(line, total))?;
+                read_page(&mut connection, keys, &mut streams, &mut |line| {
+                    sink(line, total)
+                })?;
                 cursor = next_cursor;
                 if cursor == 0 {
                     break;
@@ -146,7 +150,7 @@ impl RedisSource {
             }
         }
 
-        Ok(())
+        Ok(streams)
     }
 
     /// Returns the server in the URL, or all masters if it belongs to a cluster.
@@ -225,6 +229,7 @@ fn connect(server: &ConnectionInfo) -> anyhow::Result<Connection> {
 fn read_page(
     connection: &mut Connection,
     keys: Vec<Vec<u8>>,
+    streams: &mut UnreadStreams,
     sink: &mut dyn FnMut(ImportLine) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     if keys.is_empty() {
@@ -240,6 +245,9 @@ fn read_page(
     let mut pipeline = pipe();
     let mut requested = Vec::new();
     for (key, kind) in keys.into_iter().zip(types) {
+        if kind == "stream" {
+            streams.inspect(connection, &key)?;
+        }
         let Some((key, kind)) = String::from_utf8(key)
             .ok()
             .and_then(|key| RedisKeyType::classify(key, &kind))
