@@ -169,6 +169,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
         &node.ports,
         exposure::LinkProtection::from_links(&node.cluster.joined.local.peers),
     );
+    warn_about_in_memory_stores(&node);
     let metrics = telemetry::start(&node);
     let servers = RunningServers::start(&node, metrics, counts, listeners, api_tls.as_ref())?;
     node.phase.send_replace(NodePhase::Outbound);
@@ -197,6 +198,29 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     drop(data);
     announcer.print_stopped();
     Ok(code)
+}
+
+/// Warns about each `state.in-memory` in a cluster that keeps its data. Tests often rely on such a
+/// store being empty at each start.
+fn warn_about_in_memory_stores(node: &NodeContext) {
+    let state = node.cluster.joined.meta.state();
+    if state
+        .settings
+        .as_ref()
+        .is_some_and(|settings| settings.ephemeral)
+    {
+        return;
+    }
+
+    for store in &node.resources.current().stores {
+        if store.kind == "state.in-memory" {
+            tracing::warn!(
+                "state store {} (state.in-memory) keeps its values over a restart, unlike in \
+                 Dapr. For a cluster that starts empty, give --ephemeral",
+                store.name
+            );
+        }
+    }
 }
 
 /// Creates the TLS acceptor for the APIs, if a certificate is configured.

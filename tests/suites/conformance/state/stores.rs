@@ -55,6 +55,8 @@ async fn a_component_of_any_database_uses_the_built_in_store_and_ignored_setting
         .await;
     node.wait_log("redisHost, redisPassword", std::time::Duration::ZERO)
         .await;
+    let warning = "carts (state.in-memory) keeps its values over a restart";
+    node.wait_log(warning, std::time::Duration::ZERO).await;
     let components = node.metadata().await["components"].clone();
     let listed: Vec<_> = components
         .as_array()
