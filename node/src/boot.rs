@@ -173,6 +173,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     let metrics = telemetry::start(&node);
     let servers = RunningServers::start(&node, metrics, counts, listeners, api_tls.as_ref())?;
     node.phase.send_replace(NodePhase::Outbound);
+    announcer.print_serving(&node.config, &node.ports);
 
     let app = child
         .map(|command| SupervisedApp::start(command, &node, announcer.clone()))

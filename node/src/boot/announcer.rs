@@ -4,11 +4,17 @@
 //! `dapr run`, `dapr initialized. Status: Running.` from the sidecar itself. The first is printed
 //! when the APIs respond, the app has been reached and its actor types are hosted. An app without a
 //! port cannot be reached: it counts as started when it still runs after a moment.
+//!
+//! Test harnesses and IDE plugins also wait for earlier lines of daprd's log, so a sidecar logs
+//! those in the words of daprd 1.18.
 
+use std::collections::BTreeMap;
 use std::io::Write;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_api::NodeContext;
 use callboard_config::{Config, DAPR_VERSION};
 use callboard_os::listeners::BoundPorts;
 use callboard_os::program_name::ProgramName;
@@ -85,6 +91,54 @@ impl StartupAnnouncer {
             }
             (AnnounceStyle::Log | AnnounceStyle::Callboard, _) => {}
         }
+    }
+
+    /// Logs daprd's lines about its servers. They precede the wait for the app, because a tool may
+    /// start the app only when it has read them.
+    pub fn print_serving(&self, config: &Config, ports: &BoundPorts) {
+        if self.style != AnnounceStyle::Log {
+            return;
+        }
+
+        for (protocol, server, port) in [
+            ("gRPC", "API gRPC", ports.grpc),
+            ("HTTP", "HTTP", ports.http),
+        ] {
+            if config.http.unix_dir.is_some() {
+                tracing::info!("{server} server is running on a Unix Domain Socket");
+                continue;
+            }
+            for ip in &config.http.listen {
+                let address = SocketAddr::new(*ip, port);
+                tracing::info!("{protocol} server listening on TCP address: {address}");
+            }
+            tracing::info!("{server} server is running on port {port}");
+        }
+        tracing::info!("Internal gRPC server is running on :{}", ports.peer);
+    }
+
+    /// Logs daprd's lines about subscriptions, actors and workflows.
+    pub fn print_blocks_started(&self, node: &NodeContext) {
+        if self.style != AnnounceStyle::Log {
+            return;
+        }
+
+        // As in daprd, this includes subscriptions that are refused. They have their own warning.
+        let subscriptions = node.blocks.pubsub.subscriber.subscriptions();
+        let mut topics_by_pubsub = BTreeMap::<&str, Vec<&str>>::new();
+        for subscription in &subscriptions {
+            let topics = topics_by_pubsub.entry(&subscription.pubsub).or_default();
+            topics.push(&subscription.topic);
+        }
+        for (pubsub, topics) in topics_by_pubsub {
+            tracing::info!(
+                "app is subscribed to the following topics: [[{}]] through pubsub={pubsub}",
+                topics.join(" ")
+            );
+        }
+
+        tracing::info!("Actor runtime started");
+        tracing::info!("Workflow engine started");
     }
 
     /// Waits until an app without a port has run for `MIN_APP_UPTIME` or has ended.

@@ -76,6 +76,7 @@ pub async fn announce_when_ready(
     if node.config.app.is_none() {
         announcer.wait_for_app_start().await;
     }
+    announcer.print_blocks_started(&node);
     announcer.print_ready(
         &node.config,
         &node.ports,

@@ -184,9 +184,25 @@ async fn as_daprd_it_serves_the_same_api() {
     let setup = Setup::default()
         .invoked_as(InvokedAs::Daprd)
         .app(&app)
+        .resource(
+            "orders.yaml",
+            "apiVersion: dapr.io/v1alpha1\nkind: Subscription\nmetadata: {name: orders}\n\
+             spec: {pubsubname: pubsub, topic: orders, route: /orders}",
+        )
         .args(&["-log-level", "info"]);
     let node = setup.ready().await;
     node.call("cat", "a", "foo").await.expect(200);
+
+    for line in [
+        &format!("API gRPC server is running on port {}", node.grpc().port()),
+        "HTTP server is running on port",
+        "Internal gRPC server is running",
+        &format!("application discovered on port {}", app.port()),
+        "app is subscribed to the following topics: [[orders]] through pubsub=pubsub",
+        "Actor runtime started",
+    ] {
+        node.wait_log(line, TIMEOUT).await;
+    }
 }
 
 /// Gives a program a terminal as its stdin.
