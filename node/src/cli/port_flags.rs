@@ -4,14 +4,16 @@
 //! be free, while a preferred one falls back to any free port.
 
 use callboard_config::{
-    AppConfig, HttpConfig, IngressConfig, PortChoice, PortConfig, RegistryConfig,
+    AppConfig, Config, HttpConfig, IngressConfig, NodeRole, PortChoice, PortConfig, PortPurpose,
+    RegistryConfig,
 };
 use callboard_os::program_name::ProgramName;
 
 use super::flag_reader::FlagReader;
+use super::flags::FLAGS;
 
 /// `daprd` derives the default peer port, to which other nodes connect, from the app id, within
-/// this range.
+/// this range. [`prefer_join_port`] has the exception.
 pub const DAPRD_PEER_PORTS: std::ops::Range<u16> = 47300..49348;
 
 pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig) -> PortConfig {
@@ -59,6 +61,33 @@ pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig)
         } else {
             None
         },
+    }
+}
+
+/// Gives a `daprd` that other machines may join the peer port that their `--join HOST` assumes.
+///
+/// On loopback and on a gateway the port still follows from the app id: command lines for Dapr
+/// often give 50002 to an app or to another sidecar, which may start later.
+pub fn prefer_join_port(reader: &mut FlagReader<'_>, config: &mut Config) {
+    if reader.program != ProgramName::Daprd
+        || reader.flags.text("dapr-internal-grpc-port").is_some()
+        || config.role == Some(NodeRole::Gateway)
+        || !config.is_reachable(PortPurpose::Peer)
+    {
+        return;
+    }
+
+    let join_port = PortConfig::default().peer;
+    let number = join_port.number.to_string();
+    let conflict = FLAGS.iter().find(|flag| {
+        flag.name.ends_with("-port") && reader.flags.list(flag.name).contains(&number)
+    });
+    match conflict {
+        Some(flag) => reader.notices.push(format!(
+            "--{} has port {number}, so other nodes reach this one with --join HOST:{}",
+            flag.name, config.ports.peer.number
+        )),
+        None => config.ports.peer = join_port,
     }
 }
 

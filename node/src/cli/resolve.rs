@@ -115,7 +115,8 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
     report_ignored_flags(reader);
     warn_blank_variables(reader);
 
-    let (config, data) = read_config(reader, child.as_ref());
+    let (mut config, data) = read_config(reader, child.as_ref());
+    port_flags::prefer_join_port(reader, &mut config);
     check_config(reader, &config);
 
     let log = log_settings(reader, &config.app_id);
@@ -339,7 +340,7 @@ fn report_ignored_flags(reader: &mut FlagReader<'_>) {
     {
         reader.notices.push(format!(
             "no node asks {address}: for nodes on other machines or in other containers to find \
-             each other, give each of them --join and the address of one"
+             each other, give one of them --advertise HOST, and the others --join HOST"
         ));
     }
 }

@@ -77,6 +77,46 @@ fn dapr_uses_free_ports_unless_they_are_given() {
 }
 
 #[test]
+fn daprd_listens_on_the_port_that_join_assumes() {
+    let daprd = |flags: &[(&'static str, &str)]| {
+        launch_as(
+            ProgramName::Daprd,
+            &[&[("app-id", "shop")], flags].concat(),
+            &home(),
+        )
+    };
+    let join = ("join", "first");
+    assert_eq!(daprd(&[join]).config.join, ["first:50002"]);
+    for flag in [
+        join,
+        ("advertise", "first"),
+        ("dapr-internal-grpc-listen-address", "0.0.0.0"),
+    ] {
+        assert_eq!(
+            daprd(&[flag]).config.ports.peer,
+            PortChoice::preferred(50002)
+        );
+    }
+
+    let explicit = daprd(&[join, ("dapr-internal-grpc-port", "7000")]);
+    assert_eq!(explicit.config.ports.peer.number, 7000);
+    let gateway = daprd(&[join, ("role", "gateway")]);
+    assert!(DAPRD_PEER_PORTS.contains(&gateway.config.ports.peer.number));
+
+    for flag in ["app-port", "dapr-grpc-port"] {
+        let launch = daprd(&[join, (flag, "50002")]);
+        let port = launch.config.ports.peer.number;
+        assert!(DAPRD_PEER_PORTS.contains(&port));
+        assert!(
+            launch
+                .notices
+                .concat()
+                .contains(&format!("--join HOST:{port}"))
+        );
+    }
+}
+
+#[test]
 fn daprd_has_fixed_ports_on_all_interfaces_and_requires_an_app_id() {
     let launch = launch_as(ProgramName::Daprd, &[("app-id", "shop")], &home());
     let ports = &launch.config.ports;
