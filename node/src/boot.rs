@@ -8,7 +8,7 @@
 //!   and `telemetry` start what they name; `registered` enters the node in the service registry.
 //! - Readiness: `ready` waits for the node's and `announcer` tells the user; `readiness` gossips
 //!   the app's.
-//! - Checks and warnings: `app_port`, `exposure` and `redis_warning`.
+//! - Checks and warnings: `app_port`, `exposure`, `lone_sidecar` and `redis_warning`.
 //! - Shutdown: `stop`.
 
 pub mod announcer;
@@ -16,6 +16,7 @@ mod app_port;
 mod engine_ports;
 pub mod exposure;
 mod ingress;
+mod lone_sidecar;
 mod readiness;
 mod ready;
 pub mod redis_warning;
@@ -184,6 +185,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
         announce_when_ready(node.clone(), announcer.clone(), started_at),
     );
     redis_warning::start(&node, data.path());
+    lone_sidecar::start(&node);
     readiness::start(&node);
 
     let code = wait_for_shutdown(&node).await;

@@ -33,7 +33,7 @@ use super::secrets::SecretStores;
 use super::store::StateComponent;
 use super::unused::UnusedResource;
 use super::workflow::access::{self, WorkflowAccessList};
-use super::{binding, broker_checks, document, files, pubsub, secrets, store};
+use super::{binding, broker_checks, document, files, pubsub, same_server, secrets, store};
 
 /// The prefix of lock store types.
 const LOCK_TYPE_PREFIX: &str = "lock.";
@@ -53,6 +53,8 @@ pub struct Resources {
     pub configuration_stores: Vec<Arc<StateComponent>>,
     /// The pub/sub components, which are names for the built-in broker.
     pub pubsubs: Vec<Arc<PubsubComponent>>,
+    /// The names of the stores and pub/sub components above that name a server on another host.
+    pub remote_components: Vec<String>,
     /// The Subscription resources, in the order of their files.
     pub subscriptions: Vec<Arc<TopicSubscription>>,
     /// Whether `pubsubs` has the default component, because no file has defined one since the node
@@ -456,11 +458,13 @@ impl Resources {
         let mut policies = Vec::new();
         for (path, document) in others {
             let key = document.key();
-            complain(
-                self.add_document(document, reader, &secrets, &mut policies, previous),
-                path,
-                key,
-            );
+            let remote_name = same_server::is_remote(&document, &secrets, reader.env)
+                .then(|| document.metadata.name.clone());
+            let result = self.add_document(document, reader, &secrets, &mut policies, previous);
+            if result.is_ok() {
+                self.remote_components.extend(remote_name);
+            }
+            complain(result, path, key);
         }
         complaints.extend(broken_builtin);
 

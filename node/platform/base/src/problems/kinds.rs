@@ -42,6 +42,8 @@ problem_kinds! {
     CLOCK_OFF = warning("clock-off", 250);
     /// A node cannot reach a port of another node.
     LINK_BLOCKED = warning("link-blocked", 260);
+    /// A node is the only one of its cluster, although its Components name a server on another host.
+    SIDECAR_ALONE = warning("sidecar-alone", 265);
     /// A resource file has an error, or the files cannot be used together.
     RESOURCE_INVALID = warning("resource-invalid", 310).mergeable();
     /// A Component names a broker on another host, and the user has not said that the built-in one

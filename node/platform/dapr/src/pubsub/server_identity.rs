@@ -150,11 +150,19 @@ impl ServerIdentity {
 /// default, and seldom has other readers. The parameters are those of
 /// [`ServerIdentity::from_settings`].
 pub fn is_remote_broker(kind: &str, setting: impl Fn(&str) -> Option<String>) -> bool {
-    let broker = BrokerKind::from_component_type(kind);
-    if matches!(
-        broker,
-        BrokerKind::BuiltIn | BrokerKind::InMemory | BrokerKind::Redis
-    ) {
+    BrokerKind::from_component_type(kind) != BrokerKind::Redis && is_remote_server(kind, setting)
+}
+
+/// Whether a Component names a store or a broker on another machine. The parameters are those of
+/// [`ServerIdentity::from_settings`].
+pub fn is_remote_server(kind: &str, setting: impl Fn(&str) -> Option<String>) -> bool {
+    let product = ["state.", "lock.", "configuration."]
+        .iter()
+        .find_map(|block| kind.strip_prefix(block))
+        .unwrap_or(kind);
+    let broker = BrokerKind::from_component_type(product);
+    // The connection string of SQLite is a path.
+    if matches!(broker, BrokerKind::BuiltIn | BrokerKind::InMemory) || product == "sqlite" {
         return false;
     }
 
@@ -171,6 +179,8 @@ pub fn is_remote_broker(kind: &str, setting: impl Fn(&str) -> Option<String>) ->
     }
 
     let is_local = |host: &str| {
+        // MySQL writes `tcp(host:port)`.
+        let host = host.trim_start_matches("tcp(");
         host == "localhost" || host.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_loopback())
     };
     let mut addresses = parts
