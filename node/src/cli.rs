@@ -12,7 +12,7 @@
 //! - Help and errors: `help`, `command_groups`, `markdown`, `report` and `usage_errors`.
 //! - The log: `logging`, `dapr_lines` (Dapr's format), and `log_plan` and `logs` (the files of
 //!   `run -f`).
-//! - Other commands: `check`, `wait`, `run_file` (several apps at once) and `kubernetes`.
+//! - Other commands: `check`, `wait`, `run_file` (several apps at once), `compose` and `kubernetes`.
 
 mod app_id;
 mod backup_flags;
@@ -20,6 +20,7 @@ mod check;
 mod cluster_flags;
 mod command;
 mod command_groups;
+mod compose;
 mod dapr_lines;
 mod flag_reader;
 mod flags;
@@ -143,6 +144,10 @@ fn perform(action: CliAction, env: &ProcessEnv, program: ProgramName) -> anyhow:
             )
         }
         CliAction::Client(command) => build_runtime()?.block_on(command.run(env, program)),
+        CliAction::Compose(args) => {
+            let file = compose::run(&args.files, &args.image, env)?;
+            perform(CliAction::Print(file), env, program)
+        }
         CliAction::Bench(args) => Err(exec_bench(&args)),
         CliAction::Page(page) => {
             let text = markdown::render(page, TerminalScreen::detect(env));

@@ -207,9 +207,14 @@ impl Lan {
         holder_pid
     }
 
+    /// Returns the flag with which `nsenter` enters the namespace of a node.
+    pub fn nsenter_flag(&self, index: usize) -> String {
+        format!("--net=/proc/{}/ns/net", self.holders.lock()[index].id())
+    }
+
     /// Runs a command in the namespace of a node.
     fn run_inside(&self, index: usize, args: &[&str]) {
-        let net = format!("--net=/proc/{}/ns/net", self.holders.lock()[index].id());
+        let net = self.nsenter_flag(index);
         run("nsenter", &[&[net.as_str()], args].concat());
     }
 

@@ -11,6 +11,7 @@
 //!   because Dapr's launcher passes some.
 
 use std::ffi::{OsStr, OsString};
+use std::path::PathBuf;
 
 use callboard_commands::ClientCommand;
 use callboard_config::DAPR_VERSION;
@@ -54,12 +55,24 @@ enum CommonCommand {
     },
     /// Print a script that completes commands in a shell
     Completion { shell: Shell },
+    /// Print an override file that runs a Dapr project of Docker Compose on Callboard
+    Compose(ComposeArgs),
     /// Serve the webhook that adds a node to pods in Kubernetes; the Helm chart starts it
     Injector(InjectorArgs),
     /// Generate the tokens and the certificate in Kubernetes; the Helm chart starts it
     Provisioner(ProvisionerArgs),
     #[command(flatten)]
     Client(ClientCommand),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct ComposeArgs {
+    /// A Compose file; can be repeated [default: the files that `docker compose` reads here]
+    #[arg(long = "file", short, value_name = "FILE")]
+    pub files: Vec<PathBuf>,
+    /// The image of Callboard
+    #[arg(long, value_name = "NAME", default_value = "callboard")]
+    pub image: String,
 }
 
 /// What the command line asks for.
@@ -71,6 +84,8 @@ pub enum CliAction {
     RunMany(run_file::RunFileArgs),
     /// A command that talks to a running node or to the registry of this machine.
     Client(ClientCommand),
+    /// Print an override file for Docker Compose.
+    Compose(ComposeArgs),
     /// Serve the webhook for Kubernetes.
     Injector(InjectorArgs),
     /// Generate the Secrets of the Helm chart.
@@ -199,6 +214,7 @@ fn subcommand_action(
                 CommonCommand::Completion { shell } => {
                     Ok(CliAction::Print(completion(program, shell)))
                 }
+                CommonCommand::Compose(args) => Ok(CliAction::Compose(args)),
                 CommonCommand::Injector(args) => Ok(CliAction::Injector(args)),
                 CommonCommand::Provisioner(args) => Ok(CliAction::Provisioner(args)),
                 CommonCommand::Client(command) => command

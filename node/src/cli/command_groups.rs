@@ -7,7 +7,9 @@ use clap::Command;
 pub const GROUPS: &[(&str, &[&str])] = &[
     (
         "Run and call apps",
-        &["run", "list", "logs", "stop", "invoke", "publish"],
+        &[
+            "run", "list", "logs", "stop", "invoke", "publish", "compose",
+        ],
     ),
     (
         "Watch the cluster",

@@ -41,6 +41,7 @@ const TOPICS: &[Topic] = topics! {
     "backup-format": "URLs of folders and buckets, the key, and what is in a backup",
     "security": "Who can reach what, tokens of operators, and a checklist for production",
     "owners": "Which app owns an actor type, a consumer group or a service",
+    "compose": "Run a Dapr project of Docker Compose, with one override file",
     "kubernetes": "The Helm chart, and sidecars for pods with Dapr's annotations",
     "mtls": "Encrypted links between nodes, and join tokens",
     "compatibility": "What of Dapr works, and what is different",

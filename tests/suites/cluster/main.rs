@@ -6,6 +6,7 @@ mod backlog;
 mod backup;
 mod bindings;
 mod carried_state;
+mod compose;
 mod damage;
 mod deadlocks;
 mod delayed;

@@ -93,6 +93,12 @@ impl ProcessEnv {
     }
 }
 
+impl FromIterator<(String, String)> for ProcessEnv {
+    fn from_iter<I: IntoIterator<Item = (String, String)>>(pairs: I) -> Self {
+        Self(pairs.into_iter().collect())
+    }
+}
+
 impl<const N: usize> From<[(&str, &str); N]> for ProcessEnv {
     fn from(pairs: [(&str, &str); N]) -> Self {
         Self(

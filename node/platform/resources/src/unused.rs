@@ -11,6 +11,8 @@ pub struct UnusedResource {
     pub kind: String,
     /// Why the resource is ignored. The text quotes no value from the file.
     pub reason: String,
+    /// Whether the node does not support the resource. Otherwise it has an error, or lacks a secret.
+    pub is_unsupported: bool,
 }
 
 impl UnusedResource {
@@ -39,6 +41,7 @@ impl UnusedResource {
             name: ignored.name.clone(),
             kind,
             reason,
+            is_unsupported: ignored.fault().is_none(),
         })
     }
 }

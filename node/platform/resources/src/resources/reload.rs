@@ -78,7 +78,8 @@ pub struct UsableFiles {
 }
 
 impl ResourceSource {
-    fn reader(&self) -> ResourceReader<'_> {
+    /// Describes the node for [`Resources::from_files`].
+    pub fn reader(&self) -> ResourceReader<'_> {
         ResourceReader {
             app_id: &self.app_id,
             namespace: self.namespace.as_deref(),

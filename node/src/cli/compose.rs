@@ -1,0 +1,155 @@
+//! `callboard compose`: prints an override file that runs a Dapr project of Docker Compose on
+//! Callboard. It adds one storage service with a volume, and makes the sidecars its gateways.
+//!
+//! The override sets variables and leaves the command lines alone. So it follows later changes of
+//! the project, and contains none of its secrets.
+//!
+//! `project` reads the files with the help of `syntax`. `sidecar` converts one service,
+//! `components` checks the resources that it mounts, and `notes` lists what is not carried over.
+
+mod components;
+mod notes;
+mod project;
+mod sidecar;
+mod syntax;
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::path::PathBuf;
+
+use anyhow::ensure;
+use callboard_os::env::ProcessEnv;
+use notes::{ComposeNotes, ComposeRemedy};
+use project::{ComposeProject, ComposeService};
+use serde_json::{Map, Value, json};
+use sidecar::{ComposeSidecar, DATA_PATH, STORAGE_SERVICE};
+
+const VOLUME: &str = "callboard-data";
+/// The names of the programs and images of Dapr's control plane.
+const CONTROL_PLANE: [&str; 3] = ["placement", "scheduler", "sentry"];
+const HEADER: &str = "\
+# Runs this project on Callboard. Give it to `docker compose` as the last -f, after all other files.
+# Unless CALLBOARD_JOIN_TOKEN is set, every container in its networks can join the cluster.
+# See `callboard help compose`.
+";
+
+/// Returns the override file. Its notes also go to stderr, since stdout is usually redirected.
+///
+/// # Errors
+///
+/// The project cannot be read, or has no sidecar that can be converted.
+pub fn run(files: &[PathBuf], image: &str, env: &ProcessEnv) -> anyhow::Result<String> {
+    let project = ComposeProject::read(files, env)?;
+    let mut notes = ComposeNotes::default();
+    let file = build_override(&project, image, &mut notes);
+
+    let notes = notes.to_string();
+    // The file has the notes too, so a closed stderr loses nothing.
+    let _ = std::io::stderr().write_all(notes.as_bytes());
+
+    let mut text = HEADER.to_owned();
+    for line in notes.lines() {
+        text += format!("# {line}").trim_end();
+        text.push('\n');
+    }
+    Ok(text + &serde_yaml_ng::to_string(&file?)?)
+}
+
+fn build_override(
+    project: &ComposeProject,
+    image: &str,
+    notes: &mut ComposeNotes,
+) -> anyhow::Result<Value> {
+    ensure!(
+        project.service(STORAGE_SERVICE).is_none(),
+        "the project already has a service {STORAGE_SERVICE}: leave out the file that adds it"
+    );
+
+    let mut sidecars = Vec::new();
+    for service in project.services() {
+        match ComposeSidecar::detect(service, notes) {
+            Some(sidecar) => sidecars.push(sidecar),
+            None => check_other_service(service, notes),
+        }
+    }
+    ensure!(
+        !sidecars.is_empty(),
+        "no service runs daprd in a way that can be carried over: name all files of the project \
+         with -f, and see `callboard help compose`"
+    );
+
+    // Compose takes a variable without a value from the user's environment, if it is set there.
+    let join_token = sidecars.iter().any(ComposeSidecar::wants_mtls).then_some(
+        "${CALLBOARD_JOIN_TOKEN:?the project enables mTLS, so set it to the output of callboard token --generate}",
+    );
+
+    let mut services = Map::new();
+    services.insert(
+        STORAGE_SERVICE.to_owned(),
+        storage_service(project, &sidecars, notes),
+    );
+    for sidecar in &sidecars {
+        components::check(sidecar, notes);
+        services.insert(sidecar.service.name.to_owned(), sidecar.to_gateway());
+    }
+    for service in services.values_mut() {
+        service["image"] = json!(image);
+        service["environment"]["CALLBOARD_JOIN_TOKEN"] = json!(join_token);
+    }
+    Ok(json!({ "services": services, "volumes": { VOLUME: {} } }))
+}
+
+/// Builds the storage service, which is in the networks of all sidecars.
+fn storage_service(
+    project: &ComposeProject,
+    sidecars: &[ComposeSidecar<'_>],
+    notes: &mut ComposeNotes,
+) -> Value {
+    let networks: BTreeSet<&str> = sidecars
+        .iter()
+        .flat_map(|sidecar| sidecar.host.networks())
+        .collect();
+    for network in networks.iter().filter(|name| project.shares_network(name)) {
+        let what = format!("other projects may use the network {network}");
+        notes.add(ComposeRemedy::OneStorageService, STORAGE_SERVICE, what);
+    }
+
+    json!({
+        "command": ["run", "--role=storage", format!("--advertise={STORAGE_SERVICE}")],
+        "volumes": [format!("{VOLUME}:{DATA_PATH}")],
+        "environment": { "CALLBOARD_NODE_NAME": STORAGE_SERVICE },
+        "networks": networks,
+        "restart": "unless-stopped",
+        "stop_grace_period": "20s",
+    })
+}
+
+/// Notes a service that belongs to Dapr's control plane, or that fills Redis behind the sidecars.
+fn check_other_service(service: ComposeService<'_>, notes: &mut ComposeNotes) {
+    let image = service.text("image");
+    let words = service.command_line();
+    let program = syntax::base_name(words.first().unwrap_or(&image));
+    if image.contains("dapr") && CONTROL_PLANE.contains(&program) {
+        notes.add(
+            ComposeRemedy::RemoveControlPlane,
+            service.name,
+            format!("no gateway uses Dapr's {program}"),
+        );
+    }
+
+    let script = service.script();
+    let uses_redis = script.split(['\n', ';', '&', '|']).any(|command| {
+        let is_ping = syntax::programs(command).any(|word| word.eq_ignore_ascii_case("ping"));
+        !is_ping && syntax::programs(command).any(|word| matches!(word, "redis-cli" | "valkey-cli"))
+    });
+    if uses_redis {
+        notes.add(
+            ComposeRemedy::FillStore,
+            service.name,
+            "the sidecars do not see what redis-cli writes",
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests;
