@@ -747,6 +747,13 @@ requests! {
         pub key: String,
         /// The labels, as `name=value,name=value`.
         pub labels: Option<String>,
+        /// `text`, `string`, `ini`, `json`, `yaml`, `properties` or `xml`. Defaults to the format
+        /// that the value has, or else to the extension of its key. JSON and YAML must be valid.
+        #[serde(rename = "type")]
+        pub value_type: Option<String>,
+        /// Whether an existing value is kept. The response is then 409.
+        #[serde(default, rename = "ifAbsent", skip_serializing_if = "std::ops::Not::not")]
+        pub if_absent: bool,
     }
 
     /// Deletes a value of kie.

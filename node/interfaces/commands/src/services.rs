@@ -9,6 +9,7 @@ use callboard_admin::cluster::{
     NewRootPassword, RegisteredService, ServiceInstanceRow, ServiceLabel, ServiceSchemaRow,
 };
 use callboard_admin::requests::{ListInstances, ListSchemas, ListServices, SetRootPassword};
+use callboard_registry_core::nacos::operator_domain;
 use clap::Args;
 use serde::Serialize;
 
@@ -144,7 +145,7 @@ pub async fn schemas(
 impl RegistryListArgs {
     fn services_request(&self, service: Option<String>) -> ListServices {
         ListServices {
-            domain: self.domain.clone(),
+            domain: operator_domain(self.domain.as_deref(), self.project.as_deref()),
             project: self.project.clone(),
             service,
             ..Default::default()

@@ -11,6 +11,7 @@ use callboard_admin::requests::{
     DeleteKieValue, DeleteSetting, GetKieHistory, GetSettingHistory, ListKieValues,
     ListSettingStores, ListSettings, SetKieValue, SetSetting,
 };
+use callboard_registry_core::nacos::operator_domain;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
@@ -43,6 +44,9 @@ pub enum SettingCommand {
         /// Its text, or - for standard input
         #[arg(allow_negative_numbers = true)]
         value: String,
+        /// The type of kie's item, such as yaml or text; without it the extension of the key
+        #[arg(long = "type", value_name = "TYPE", requires = "kie")]
+        value_type: Option<String>,
         #[command(flatten)]
         place: SettingPlace,
     },
@@ -67,7 +71,7 @@ pub struct SettingPlace {
     /// Use the items of kie, the configuration service of the registry
     #[arg(long)]
     kie: bool,
-    /// kie's domain; without it `default`, or all in a list
+    /// kie's domain, or a namespace of Nacos; without it `default`, or all in a list
     #[arg(long, value_name = "NAME", requires = "kie")]
     domain: Option<String>,
     /// kie's project; without it `default`, or all in a list
@@ -119,6 +123,7 @@ impl SettingPlace {
         context: &ClientContext<'_>,
         key: String,
         value: String,
+        value_type: Option<String>,
     ) -> Result<(), ClusterApiError> {
         let Self {
             kie,
@@ -136,6 +141,8 @@ impl SettingPlace {
                 project,
                 key,
                 labels,
+                value_type,
+                if_absent: false,
             };
             context.send(request, value).await
         } else {
@@ -199,7 +206,10 @@ impl SettingPlace {
 
         let default_scope = key.is_some().then_some("default");
         let default_labels = key.is_some().then_some("");
-        let domain = self.domain.as_deref().or(default_scope).map(str::to_owned);
+        let domain = operator_domain(
+            self.domain.as_deref().or(default_scope),
+            self.project.as_deref(),
+        );
         let project = self.project.as_deref().or(default_scope).map(str::to_owned);
         let request = ListKieValues {
             domain,
@@ -245,9 +255,12 @@ pub async fn run(
         SettingCommand::Get {
             key, json, place, ..
         } => print_items(context, place, key, json, out).await,
-        SettingCommand::Set { key, value, place } => {
-            set_item(context, place, key, value, out).await
-        }
+        SettingCommand::Set {
+            key,
+            value,
+            value_type,
+            place,
+        } => set_item(context, place, key, value, value_type, out).await,
         SettingCommand::Delete { key, place } => {
             place.delete(context, key.clone()).await?;
             writeln!(out, "Deleted {key}.")?;
@@ -330,6 +343,7 @@ async fn set_item(
     location: SettingPlace,
     key: String,
     mut value: String,
+    value_type: Option<String>,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     if value == "-" {
@@ -341,7 +355,9 @@ async fn set_item(
 
     let store = location.store.clone();
     let namespace = location.namespace.clone().unwrap_or_default();
-    location.set(context, key.clone(), value).await?;
+    location
+        .set(context, key.clone(), value, value_type)
+        .await?;
     writeln!(out, "Set {key}.")?;
 
     // The item is set, so the command succeeds even if the node does not list the stores.

@@ -80,7 +80,7 @@ actions! {
     PurgeWorkflows: "purge-workflows";
     SetSetting: "set-item", optional "namespace" "store";
     DeleteSetting: "delete-item";
-    SetKieValue: "set-kie", optional "domain" "project" "labels";
+    SetKieValue: "set-kie", optional "domain" "project" "labels" "type";
     DeleteKieValue: "delete-kie";
     TraceProxy: "trace";
 }

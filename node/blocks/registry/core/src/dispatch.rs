@@ -92,6 +92,11 @@ fn find_endpoint<'a>(
             nacos::http_routes(&path, settings),
         )),
         ["v1", "health"] => Some((kie::request_tenant(request, ""), Vec::new(), kie::HEALTH)),
+        ["v1", project, "kie", "upsert"] if request.is_internal => Some((
+            kie::request_tenant(request, project),
+            path[2..].to_vec(),
+            kie::upsert::ROUTES,
+        )),
         ["v1", project, rest @ ..] => Some((
             kie::request_tenant(request, project),
             rest.to_vec(),

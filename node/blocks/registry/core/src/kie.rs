@@ -7,7 +7,7 @@
 //!
 //! `values`, `policies` and `files` have the handlers, which check with `input`, filter with
 //! `query`, and write through `edit`. `poll` serves long polls, `track` records who has polled, and
-//! `overview` lists values for operators.
+//! `overview` lists values for operators. `upsert` sets one for them, and checks its `syntax`.
 //!
 //! # Storage layout
 //!
@@ -38,8 +38,10 @@ pub mod poll;
 mod query;
 mod routes;
 mod rows;
+pub mod syntax;
 pub(crate) mod texts;
 pub mod track;
+pub mod upsert;
 mod values;
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ mod services;
 mod subjects;
 
 pub use messages::{NacosMessage, NacosRefusal, NacosRequest};
-pub use name::NacosName;
+pub use name::{NacosName, operator_domain};
 pub(crate) use name::{group_to_application, namespace_to_domain};
 pub use operation::{NacosLogin, NacosOperation};
 pub(crate) use routes::{http_routes, routes};

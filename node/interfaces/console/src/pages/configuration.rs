@@ -120,6 +120,7 @@ fn add_kie_item_form(visit: &PageVisit) -> Markup {
         .field("labels", "Labels", "", "app=shop,environment=test")
         .field("domain", "Domain", "", "default")
         .field("project", "Project", "", "default")
+        .field("type", "Type", "", "automatic")
         .text_area("Value", "", "")
         .primary()
         .into_markup()
@@ -218,6 +219,7 @@ async fn fetch_kie_item(visit: &PageVisit, key: &str) -> ViewedItem {
         project: project(),
         labels: labels(),
         key: key.to_owned(),
+        ..SetKieValue::default()
     };
     let delete = DeleteKieValue {
         domain: domain(),
@@ -230,7 +232,9 @@ async fn fetch_kie_item(visit: &PageVisit, key: &str) -> ViewedItem {
     ViewedItem {
         items,
         history,
-        save: visit.form(&save, "Save"),
+        save: visit
+            .form(&save, "Save")
+            .field("type", "Type", "", "automatic"),
         delete: visit.form(&delete, "Delete item"),
     }
 }

@@ -258,7 +258,7 @@ async fn each_form_of_the_pages_is_a_valid_request() {
             let fields = match action {
                 "call" => "method=add",
                 "set-item" => "key=a&store=&namespace=",
-                "set-kie" => "key=a&labels=&domain=&project=",
+                "set-kie" => "key=a&labels=&domain=&project=&type=",
                 _ => "",
             };
             let outcome = submit(&console, &format!("/do/{target}"), fields).await;

@@ -112,15 +112,19 @@ pub fn check_value(new: &NewConfigValue) -> Result<(), KieError> {
         "key",
         "letters, digits and '._:-'",
     )?;
-    require(
-        TEXT_TYPES.contains(&&*new.value_type),
-        "value_type",
-        "text, string, ini, json, yaml, properties or xml",
-    )?;
 
+    check_type(&new.value_type)?;
     check_text(&new.value)?;
     check_status(&new.status)?;
     check_labels(&new.labels, MAX_LABELS)
+}
+
+pub fn check_type(value_type: &str) -> Result<(), KieError> {
+    require(
+        TEXT_TYPES.contains(&value_type),
+        "value_type",
+        "text, string, ini, json, yaml, properties or xml",
+    )
 }
 
 pub fn check_text(text: &str) -> Result<(), KieError> {

@@ -62,6 +62,17 @@ pub fn namespace_to_domain(namespace: &str) -> &str {
     }
 }
 
+/// Returns the domain that an operator means.
+///
+/// Without a project, `public` is the namespace of Nacos, which is the domain `default`. With one,
+/// it names a tenant of ServiceComb.
+pub fn operator_domain(domain: Option<&str>, project: Option<&str>) -> Option<String> {
+    match (domain, project) {
+        (Some("public"), None) => Some(DEFAULT.to_owned()),
+        _ => domain.map(str::to_owned),
+    }
+}
+
 pub fn group_to_application(group: &str) -> &str {
     if group == DEFAULT_GROUP {
         DEFAULT

@@ -1,6 +1,6 @@
 //! Lets operators list and change the values of kie, ServiceComb's configuration service.
 //!
-//! The list comes from this node's rows. For everything else the node calls kie's own API, so that
+//! The list comes from this node's rows. For everything else the node calls kie's handlers, so that
 //! kie's checks, revisions and long polls apply.
 
 use std::collections::BTreeMap;
@@ -12,6 +12,8 @@ use callboard_handler::cursor::{cursor_from_parts, decode_cursor};
 use callboard_handler::errors::try_later;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_registry_core::kie::overview::{KieListing, KieOverview, value_id};
+use callboard_registry_core::kie::upsert::KieUpsert;
+use callboard_registry_core::nacos::operator_domain;
 use callboard_registry_core::{RegistryRequest, Tenant, Verb};
 use callboard_types::Timestamp;
 use callboard_util::human::rfc3339;
@@ -40,7 +42,7 @@ impl NamedKieValue {
     ) -> Result<Self, ApiError> {
         let or_default = |text: Option<String>| text.unwrap_or_else(|| "default".to_owned());
         let tenant = Tenant {
-            domain: or_default(domain),
+            domain: or_default(operator_domain(domain.as_deref(), project.as_deref())),
             project: or_default(project),
         };
         // The domain travels in a header.
@@ -83,8 +85,9 @@ pub async fn list_values(
     } else {
         request.limit.0
     };
+    let domain = operator_domain(request.domain.as_deref(), request.project.as_deref());
     let listing = KieListing {
-        domain: request.domain.as_deref(),
+        domain: domain.as_deref(),
         project: request.project.as_deref(),
         key,
         after: decode_cursor(request.after.as_deref())?,
@@ -179,12 +182,17 @@ pub async fn set(
         tenant,
         key,
         labels,
-        id,
+        ..
     } = NamedKieValue::new(request.domain, request.project, request.key, request.labels)?;
 
     if text.is_empty() {
         return Err(ApiError::bad_request(
             "kie ignores an empty text: delete the value instead",
+        ));
+    }
+    if tenant.domain == "public" && tenant.project == "default" {
+        return Err(ApiError::bad_request(
+            "leave out the project: for clients of Nacos, the namespace public is the domain default",
         ));
     }
     if labels.len() == 1
@@ -197,22 +205,16 @@ pub async fn set(
         ));
     }
 
-    let mut result = call_kie(
-        registry,
-        &tenant,
-        Verb::Put,
-        &["kv", id.as_str()],
-        json!({ "value": text }),
-    )
-    .await;
-    if result
-        .as_ref()
-        .is_err_and(|error| error.code == ApiCode::NotFound)
-    {
-        let new_value = json!({ "key": key, "labels": labels, "value": text, "status": "enabled" });
-        result = call_kie(registry, &tenant, Verb::Post, &["kv"], new_value).await;
-    }
-    result.map(drop)
+    let upsert = KieUpsert {
+        key,
+        labels,
+        text,
+        value_type: request.value_type,
+        if_absent: request.if_absent,
+    };
+    call_kie(registry, &tenant, Verb::Put, &["upsert"], json!(upsert))
+        .await
+        .map(drop)
 }
 
 /// Deletes a value.
