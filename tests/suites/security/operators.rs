@@ -147,6 +147,7 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
         READERS,
     ),
     ("PUT", "/cluster/v1/environment", OPERATORS),
+    ("PUT", "/cluster/v1/instances/mark", OPERATORS),
     ("PUT", "/cluster/v1/registry/root-password", OPERATORS),
     ("POST", "/cluster/v1/ready", OPERATORS),
     ("POST", "/cluster/v1/drain", OPERATORS),

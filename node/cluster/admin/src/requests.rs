@@ -854,6 +854,21 @@ requests! {
         pub after: Option<String>,
     }
 
+    /// Takes the instances of a service at one address offline, or brings them back. An address
+    /// stays offline when its instance registers again.
+    pub struct MarkInstance {
+        /// The domain of the service.
+        pub domain: String,
+        /// The project of the service.
+        pub project: String,
+        /// The id of the service.
+        pub service: String,
+        /// `host:port`, as in the list of instances.
+        pub address: String,
+        /// Whether the address is offline from now on.
+        pub offline: bool,
+    }
+
     /// Lists the contracts of services.
     #[derive(Default)]
     pub struct ListSchemas {

@@ -193,6 +193,7 @@ routes! {
     "registry" {
         ListServices: GET "services", Read, NoBody => Json<ServicesAnswer>;
         ListInstances: GET "instances", Read, NoBody => Json<InstancesAnswer>;
+        MarkInstance: PUT "instances/mark", Change, NoBody => NoBody;
         ListSchemas: GET "schemas", Read, NoBody => Json<SchemasAnswer>;
         ListMethods: GET "methods", Read, NoBody => Json<MethodsAnswer>;
         SetRootPassword: PUT "registry/root-password", Change, Json<NewRootPassword> => NoBody,

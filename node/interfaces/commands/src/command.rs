@@ -62,14 +62,8 @@ pub enum ClientCommand {
     Config(Box<settings::SettingCommand>),
     /// List the services of the registry, with their instances and AppIds
     Services(RegistryListArgs),
-    /// List the instances of services
-    Instances {
-        /// Which rows are listed, and how
-        #[command(flatten)]
-        args: RegistryListArgs,
-        /// Name or id of a service
-        service: Option<String>,
-    },
+    /// List the instances of services; take one offline, or bring it back
+    Instances(Box<services::InstancesCommand>),
     /// List the contracts of a service
     Schemas {
         /// Which rows are listed, and how
@@ -183,9 +177,7 @@ impl ClientCommand {
             Self::Names(command) => names::run(context, *command, out).await,
             Self::Config(command) => settings::run(context, *command, out).await,
             Self::Services(args) => services::services(context, args, out).await,
-            Self::Instances { args, service } => {
-                services::instances(context, args, service, out).await
-            }
+            Self::Instances(command) => services::instances(context, *command, out).await,
             Self::Schemas { args, service } => services::schemas(context, args, service, out).await,
             Self::Status(args) => operate::status(context, args, out).await,
             Self::Nodes(args) => {

@@ -1,19 +1,21 @@
 //! `services`, `instances` and `schemas`: lists of the service registry, for all tenants.
-//! `reset-root-password`, for the registry's root account, is here too.
+//! `instances offline` and `online`, and `reset-root-password`, are here too.
 
 use std::io::{IsTerminal, Write};
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{
     NewRootPassword, RegisteredService, ServiceInstanceRow, ServiceLabel, ServiceSchemaRow,
 };
-use callboard_admin::requests::{ListInstances, ListSchemas, ListServices, SetRootPassword};
+use callboard_admin::requests::{
+    ListInstances, ListSchemas, ListServices, MarkInstance, SetRootPassword,
+};
 use callboard_registry_core::nacos::operator_domain;
-use clap::Args;
+use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::context::{ClientContext, OutputForm, ReportArgs};
+use crate::context::{ClientContext, NodeSelector, OutputForm, ReportArgs};
 use crate::paging::{PagedRequest, RowRange, fetch_pages};
 use crate::table;
 
@@ -29,6 +31,40 @@ pub struct RegistryListArgs {
     range: RowRange,
     #[command(flatten)]
     report: ReportArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct InstancesCommand {
+    #[command(subcommand)]
+    change: Option<InstanceAction>,
+    #[command(flatten)]
+    list: RegistryListArgs,
+    /// Name or id of a service
+    service: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+enum InstanceAction {
+    /// Take the instances at an address out of service; they stay so when they register again
+    Offline(InstanceSelector),
+    /// Bring the instances at an address back into service
+    Online(InstanceSelector),
+}
+
+#[derive(Debug, Args)]
+struct InstanceSelector {
+    /// The address, as `callboard instances` lists it
+    #[arg(id = "instance", value_name = "HOST:PORT")]
+    address: String,
+    /// Only the service of this name or id; without it all services at the address
+    #[arg(long, value_name = "NAME")]
+    service: Option<String>,
+    /// Only services of this domain
+    #[arg(long, value_name = "NAME")]
+    domain: Option<String>,
+    #[command(flatten)]
+    node: NodeSelector,
 }
 
 /// The first columns of each row. They identify the service.
@@ -66,6 +102,72 @@ pub async fn services(
 
 pub async fn instances(
     context: ClientContext<'_>,
+    command: InstancesCommand,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    match command.change {
+        Some(action) => mark_instances(context, action, out).await,
+        None => list_instances(context, command.list, command.service, out).await,
+    }
+}
+
+/// Marks an address in each selected service. A provider of Dubbo has one for each interface.
+async fn mark_instances(
+    context: ClientContext<'_>,
+    action: InstanceAction,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let offline = matches!(action, InstanceAction::Offline(_));
+    let (InstanceAction::Offline(selector) | InstanceAction::Online(selector)) = action;
+    let address = selector.address;
+    let context = &context.with_node(selector.node);
+
+    let request = ListInstances {
+        domain: operator_domain(selector.domain.as_deref(), None),
+        service: selector.service,
+        ..ListInstances::default()
+    };
+    let mut rows = fetch_pages(context, request, &RowRange::default())
+        .await?
+        .rows;
+    rows.retain(|row| row.address.as_ref() == Some(&address));
+    rows.dedup_by(|row, previous| row.service == previous.service);
+    ensure!(
+        !rows.is_empty(),
+        "there is no instance at {address}; `callboard instances` lists the addresses"
+    );
+
+    let state = if offline { "offline" } else { "online" };
+    for row in rows {
+        let service = row.service;
+        let name = table::printable(&format!("{} of {}", service.name, service.domain));
+        if !offline && !row.offline {
+            writeln!(
+                out,
+                "{name} at {address} has no mark. Its own status is {}.",
+                row.status
+            )?;
+            continue;
+        }
+
+        let request = MarkInstance {
+            domain: service.domain,
+            project: service.project,
+            service: service.service_id,
+            address: address.clone(),
+            offline,
+        };
+        context.request(request).await?;
+        writeln!(
+            out,
+            "{name} at {address} is {state} for clients of the registry."
+        )?;
+    }
+    Ok(0)
+}
+
+async fn list_instances(
+    context: ClientContext<'_>,
     args: RegistryListArgs,
     service_name: Option<String>,
     out: &mut impl Write,
@@ -86,9 +188,19 @@ pub async fn instances(
     };
 
     let cells = |row: ServiceInstanceRow| {
+        let status = if row.offline {
+            "OFFLINE".to_owned()
+        } else {
+            row.status
+        };
         (
             row.service,
-            [row.host, row.status, row.endpoints.join(", ")],
+            [
+                row.host,
+                status,
+                row.endpoints.join(", "),
+                table::optional(row.address),
+            ],
         )
     };
     list(
@@ -96,7 +208,7 @@ pub async fn instances(
         args,
         service_name,
         request,
-        ["HOST", "STATUS", "ENDPOINTS"],
+        ["HOST", "STATUS", "ENDPOINTS", "ADDRESS"],
         cells,
         out,
     )

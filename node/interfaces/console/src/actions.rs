@@ -12,10 +12,10 @@ use callboard_admin::data::{MethodAnswer, ScheduleChanges};
 use callboard_admin::parameters::{InvalidParameter, from_fields};
 use callboard_admin::requests::{
     CallActor, DeleteActor, DeleteActorValue, DeleteKieValue, DeleteReminders, DeleteSetting,
-    DiscardParked, DrainNode, FireReminders, ListSettingStores, PurgeTopic, PurgeWorkflow,
-    PurgeWorkflows, RaiseWorkflowEvent, RedeliverParked, RemoveConsumerGroup, RerunWorkflow,
-    ResumeWorkflow, SendBackLetters, SetActorValue, SetKieValue, SetSetting, SuspendWorkflow,
-    TerminateWorkflow, TraceProxy,
+    DiscardParked, DrainNode, FireReminders, ListSettingStores, MarkInstance, PurgeTopic,
+    PurgeWorkflow, PurgeWorkflows, RaiseWorkflowEvent, RedeliverParked, RemoveConsumerGroup,
+    RerunWorkflow, ResumeWorkflow, SendBackLetters, SetActorValue, SetKieValue, SetSetting,
+    SuspendWorkflow, TerminateWorkflow, TraceProxy,
 };
 use callboard_admin::topics::TopicChange;
 use callboard_admin::workflows::PurgedWorkflows;
@@ -134,6 +134,9 @@ async fn perform(
         }
         DeleteKieValue::NAME => {
             run_simple::<DeleteKieValue>(visit, form, (), "The item is deleted.").await?
+        }
+        MarkInstance::NAME => {
+            run_simple::<MarkInstance>(visit, form, (), "The change is saved.").await?
         }
         SetSetting::NAME => save_setting(visit, parse_request(form)?, body).await?,
         CallActor::NAME => call_outcome(

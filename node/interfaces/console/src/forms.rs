@@ -82,5 +82,6 @@ actions! {
     DeleteSetting: "delete-item";
     SetKieValue: "set-kie", optional "domain" "project" "labels" "type";
     DeleteKieValue: "delete-kie";
+    MarkInstance: "mark-instance";
     TraceProxy: "trace";
 }

@@ -120,6 +120,7 @@ fn find_internal_endpoint(path: Vec<&str>) -> Option<(Vec<&str>, &'static [Route
         ["internal", "root-password"] => Some((path, accounts::root_password::ROUTES)),
         ["internal", "engine-ports"] => Some((path, engines::ports::ROUTES)),
         ["internal", "names"] => Some((path, names::ROUTES)),
+        ["internal", "offline", _, _, _, _] => Some((path[1..].to_vec(), v4::offline::ROUTES)),
         ["internal", "restore", rest @ ..] => Some((Vec::new(), crate::restore::routes(rest)?)),
         ["internal", "environments", rest @ ..] => {
             Some((path[1..].to_vec(), crate::environment::routes(rest)?))

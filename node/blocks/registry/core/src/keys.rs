@@ -42,6 +42,8 @@ pub enum RegistryTable {
     ContractUser = 11,
     /// A marker written whenever a schema starts or stops using a contract text. Key: digest.
     ContractChange = 12,
+    /// The addresses that an operator has taken offline. Key: domain, project, service id.
+    OfflineMarks = 13,
     /// Accounts. Key: name.
     Account = 20,
     /// Roles. Key: name.
@@ -110,7 +112,7 @@ impl RegistryTable {
 }
 
 /// The tables whose keys begin with a domain.
-pub(crate) const DOMAIN_TABLES: [RegistryTable; 13] = [
+pub(crate) const DOMAIN_TABLES: [RegistryTable; 14] = [
     RegistryTable::Service,
     RegistryTable::ServiceName,
     RegistryTable::ServiceAlias,
@@ -121,6 +123,7 @@ pub(crate) const DOMAIN_TABLES: [RegistryTable; 13] = [
     RegistryTable::Rule,
     RegistryTable::Provider,
     RegistryTable::Consumer,
+    RegistryTable::OfflineMarks,
     RegistryTable::Configuration,
     RegistryTable::ConfigurationChange,
     RegistryTable::ConfigurationHistory,

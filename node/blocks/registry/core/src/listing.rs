@@ -4,7 +4,7 @@
 //! Rows are in the order of domain, project, environment, application, name and version of their
 //! service. So a page can begin at any row, even at one that has been deleted meanwhile.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,7 @@ use crate::model::{MicroServiceInstance, SchemaRecord};
 use crate::response::Failure;
 use crate::store::RowStore;
 use crate::tenant::Tenant;
+use crate::v4::offline::OUT_OF_SERVICE;
 use crate::v4::schemas::stored_schemas;
 
 /// The number of parts in the key that names a service.
@@ -101,6 +102,11 @@ pub struct InstanceOverview {
     pub status: String,
     /// Where clients reach it, for example `rest://10.0.0.1:8080`.
     pub endpoints: Vec<String>,
+    /// `host:port`, by which an operator takes the instance offline. Absent without an endpoint.
+    pub address: Option<String>,
+    /// Whether an operator has taken the address offline. While no instance is registered there,
+    /// the id, host and endpoints are empty.
+    pub offline: bool,
 }
 
 /// A contract without its text, which only replicas of the registry have.
@@ -195,7 +201,8 @@ impl RegistryListing {
         })
     }
 
-    /// Lists the instances of each service, in the order of their ids.
+    /// Lists the instances of each service, in the order of their ids. They are followed by the
+    /// offline addresses that have no instance.
     ///
     /// # Errors
     ///
@@ -210,30 +217,18 @@ impl RegistryListing {
                 .scan_from(prefix.bytes(), first.bytes())
                 .filter(|row| row.key() != first.bytes());
 
-            let overview = |row: &[u8]| {
-                let instance: MicroServiceInstance = read(row)?;
-                let MicroServiceInstance {
-                    instance_id,
-                    host_name: host,
-                    status,
-                    endpoints,
-                    ..
-                } = instance;
-                let service = service.clone();
-                Ok((
-                    instance_id.clone(),
-                    InstanceOverview {
-                        service,
-                        instance_id,
-                        host,
-                        status,
-                        endpoints,
-                    },
-                ))
-            };
-            rows.take(capacity)
-                .map(|row| overview(row.value()))
-                .collect()
+            let mut page = Vec::new();
+            for row in rows.take(capacity) {
+                let overview = InstanceOverview::new(service, read(row.value())?);
+                page.push((overview.instance_id.clone(), overview));
+            }
+
+            if page.len() < capacity {
+                let vacant = vacant_addresses(store, service)?.into_iter();
+                page.extend(vacant.filter(|(vacant_id, _)| vacant_id.as_str() > id));
+                page.truncate(capacity);
+            }
+            Ok(page)
         })
     }
 
@@ -352,6 +347,51 @@ impl RegistryListing {
             .is_none_or(|project| *project == service.project)
             && self.service.as_ref().is_none_or(is_named)
     }
+}
+
+impl InstanceOverview {
+    fn new(service: &ServiceIdentity, instance: MicroServiceInstance) -> Self {
+        Self {
+            service: service.clone(),
+            address: instance.address().map(str::to_owned),
+            offline: instance.is_offline(),
+            instance_id: instance.instance_id,
+            host: instance.host_name,
+            status: instance.status,
+            endpoints: instance.endpoints,
+        }
+    }
+}
+
+/// Returns a row for each offline address that has no instance, with its id in a cursor.
+fn vacant_addresses(
+    store: &RowStore,
+    service: &ServiceIdentity,
+) -> Result<Vec<(String, InstanceOverview)>, Failure> {
+    let tenant = service.tenant();
+    let Some(marks) = store.get(tenant.offline_marks(&service.service_id).bytes()) else {
+        return Ok(Vec::new());
+    };
+
+    let mut addresses: BTreeSet<String> = read(marks.value())?;
+    for row in store.scan(tenant.instances(&service.service_id).bytes()) {
+        if let Some(address) = read::<MicroServiceInstance>(row.value())?.address() {
+            addresses.remove(address);
+        }
+    }
+
+    let rows = addresses.into_iter().map(|address| {
+        // A tilde sorts after every character of an instance id.
+        let id = format!("~{address}");
+        let overview = InstanceOverview {
+            address: Some(address),
+            offline: true,
+            status: OUT_OF_SERVICE.to_owned(),
+            ..InstanceOverview::new(service, MicroServiceInstance::default())
+        };
+        (id, overview)
+    });
+    Ok(rows.collect())
 }
 
 impl ServiceIdentity {

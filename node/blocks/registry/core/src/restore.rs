@@ -7,6 +7,7 @@
 //! - Nodes register themselves and their apps. Such instances in a backup belong to nodes of
 //!   another cluster.
 //! - A service replaces one with the same name and version, and gets its instances.
+//! - Offline addresses are added to those of the cluster, and applied to its instances.
 //! - The counters of configuration values are counted again, and their revision is raised.
 //! - The mark of the backup does not replace that of the cluster. The cluster inherits a restore
 //!   that was loading.
@@ -27,6 +28,7 @@ use crate::restore_mark::{MarkChange, OpenRestore, RestoreMark, RestorePhase, Re
 use crate::store::RowStore;
 use crate::tenant::Tenant;
 use crate::v4::center::is_center;
+use crate::v4::offline;
 use crate::v4::removal::restore_service;
 
 /// Whether a row belongs to the first of a restore's two passes. Each pass stores rows in key
@@ -257,6 +259,11 @@ fn put_row(
     if is_in(RegistryTable::Service) {
         return restore_service(&tenant, &read::<MicroService>(&value)?, draft);
     }
+    if is_in(RegistryTable::OfflineMarks) {
+        let mut marks = offline::marks(&tenant, part(2), draft)?;
+        marks.append(&mut read(&value)?);
+        return offline::store_marks(&tenant, part(2), &marks, draft);
+    }
     if is_in(RegistryTable::ConfigurationChange) {
         return count_restored(call, part(0), draft);
     }
@@ -297,7 +304,14 @@ fn put_row(
         }
     }
 
-    if should_store {
+    if should_store && is_in(RegistryTable::Instance) {
+        let marks = offline::marks(&tenant, part(2), draft)?;
+        let mut instance: MicroServiceInstance = read(&value)?;
+        if !instance.is_offline() {
+            instance = instance.with_marks(&marks);
+        }
+        draft.put(&RowKey::from_bytes(key.clone()), &instance);
+    } else if should_store {
         draft.put_bytes(&RowKey::from_bytes(key.clone()), value);
     }
     Ok(())

@@ -2,6 +2,7 @@
 //!
 //! - Registration: `services`, `instances`, `tags`, `rules`, `schemas` with their `contracts`, and
 //!   `removal`. `sidecar` registers a node's app, and `center` the registry itself.
+//!   `offline` has the marks with which operators keep instances out of service.
 //! - Lookups: `discovery`, `batch_find`, `existence`, `watch`, and `callable` for calls by name.
 //!   They use `lookup`, `version_rule` and `access`, and record `dependencies`.
 //! - Expiry: `leases` and `probes` for instances, `idle_versions` for services.
@@ -23,6 +24,7 @@ pub(crate) mod input;
 pub mod instances;
 pub mod leases;
 mod lookup;
+pub mod offline;
 pub mod probes;
 pub mod removal;
 mod routes;

@@ -2,4 +2,5 @@
 //! and `services` lists what is registered.
 
 pub mod kie;
+mod response;
 pub mod services;

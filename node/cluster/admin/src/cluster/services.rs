@@ -81,6 +81,11 @@ pub struct ServiceInstanceRow {
     pub status: String,
     /// The addresses at which clients reach the instance.
     pub endpoints: Vec<String>,
+    /// `host:port`, by which an operator takes the instance offline. Absent without an endpoint.
+    pub address: Option<String>,
+    /// Whether an operator has taken the address offline. While no instance is registered there,
+    /// the id, host and endpoints are empty.
+    pub offline: bool,
 }
 
 /// One page of contracts, without their texts.

@@ -202,6 +202,7 @@ fn dispatch<'a>(
         AdminRoute::MoveName => call.run(node, names::transfer),
         AdminRoute::FreeName => call.run(node, names::free),
         AdminRoute::ListServices => call.run(registry, services::services),
+        AdminRoute::MarkInstance => call.run(registry, services::mark_instance),
         AdminRoute::ListInstances => call.run(registry, services::instances),
         AdminRoute::ListSchemas => call.run(registry, services::schemas),
         AdminRoute::ListMethods => call.run(registry, services::methods),

@@ -3,10 +3,11 @@
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{
-    InstancesAnswer, MethodsAnswer, RegisteredService, ServiceLabel, ServicesAnswer,
+    InstancesAnswer, MethodsAnswer, RegisteredService, ServiceInstanceRow, ServiceLabel,
+    ServicesAnswer,
 };
 use callboard_admin::parameters::PageLimit;
-use callboard_admin::requests::{ListInstances, ListMethods, ListServices};
+use callboard_admin::requests::{ListInstances, ListMethods, ListServices, MarkInstance};
 use callboard_util::human;
 use futures_util::future::join3;
 
@@ -151,24 +152,36 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
 }
 
 fn instance_table(visit: &PageVisit, response: &InstancesAnswer) -> Markup {
-    let mut table = DataTable::new(&["Host", "Status", "Endpoints", "Id"]);
+    let mut table = DataTable::new(&["Host", "Status", "Endpoints", "Id", ">"]);
     for instance in &response.instances {
         let tone = if instance.status == "UP" {
             Tone::Good
         } else {
             Tone::Warn
         };
+        let status = if instance.offline {
+            "offline"
+        } else {
+            &instance.status
+        };
+        // An offline address is listed even while it has no instance.
+        let (key, host) = match &instance.address {
+            Some(address) if instance.instance_id.is_empty() => (address, address),
+            _ => (&instance.instance_id, &instance.host),
+        };
+
         let cells = [
-            plain(&instance.host),
-            badge(tone, instance.status.to_lowercase()),
+            plain(host),
+            badge(tone, status.to_lowercase()),
             instance
                 .endpoints
                 .iter()
                 .map(|endpoint| inline("mono", endpoint))
                 .collect::<Markup>(),
             inline("mono dim", &instance.instance_id),
+            mark_form(visit, instance),
         ];
-        table.row(&instance.instance_id, Tone::Plain, cells);
+        table.row(key, Tone::Plain, cells);
     }
 
     let table = table.render_or_placeholder(
@@ -176,6 +189,30 @@ fn instance_table(visit: &PageVisit, response: &InstancesAnswer) -> Markup {
         "An instance is removed when its heartbeats stop.",
     );
     table.and(visit.pager("after", response.next.as_deref()))
+}
+
+/// Renders the button that takes an instance offline, or brings it back.
+fn mark_form(visit: &PageVisit, instance: &ServiceInstanceRow) -> Markup {
+    let Some(address) = &instance.address else {
+        return Markup::default();
+    };
+    let request = MarkInstance {
+        domain: instance.service.domain.clone(),
+        project: instance.service.project.clone(),
+        service: instance.service.service_id.clone(),
+        address: address.clone(),
+        offline: !instance.offline,
+    };
+
+    if instance.offline {
+        return visit.form(&request, "Bring online").into_markup();
+    }
+    let question = format!("Take {address} offline? Clients of the registry stop calling it.");
+    visit
+        .form(&request, "Take offline")
+        .danger()
+        .confirm(question)
+        .into_markup()
 }
 
 fn method_table(visit: &PageVisit, response: &MethodsAnswer) -> Markup {

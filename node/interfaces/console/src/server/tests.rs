@@ -241,6 +241,7 @@ async fn each_form_of_the_pages_is_a_valid_request() {
         "/topic?pubsub=*&topic=*&group=*",
         "/configuration",
         "/item?key=*&labels=*",
+        "/service?id=*",
         "/item?key=*&labels=*&store=*",
         "/proxy?name=*",
     ] {
@@ -270,7 +271,7 @@ async fn each_form_of_the_pages_is_a_valid_request() {
             actions.insert(action.to_owned());
         }
     }
-    assert_eq!(actions.len(), 17, "{actions:?}");
+    assert_eq!(actions.len(), 18, "{actions:?}");
 }
 
 #[tokio::test]

@@ -123,6 +123,25 @@ fn an_instance_is_found_as_it_was_registered() {
 }
 
 #[test]
+fn an_instance_stays_out_of_service_when_its_client_connects_again() {
+    let mut client = MessageSender::default();
+    client.register("stock", json!([at(1)]));
+    let find = "GET instances?appId=default&serviceName=stock&version=0%2B";
+    let found = client.http.expect_ok(find, &Value::Null);
+    let [service, id] =
+        ["serviceId", "instanceId"].map(|id| found["instances"][0][id].as_str().unwrap());
+    let set = |status| format!("PUT microservices/{service}/instances/{id}/status?value={status}");
+    client.http.expect_ok(&set("OUTOFSERVICE"), &Value::Null);
+
+    client.connection += 1;
+    client.register("stock", json!([at(1), at(2)]));
+    assert_eq!(client.ports(stock()), [2]);
+
+    client.http.expect_ok(&set("UP"), &Value::Null);
+    assert_eq!(client.ports(stock()), [1, 2]);
+}
+
+#[test]
 fn a_query_chooses_by_namespace_group_cluster_and_health() {
     let mut client = MessageSender::default();
     let others = [

@@ -14,13 +14,14 @@ use crate::tenant::Tenant;
 use crate::v4::removal::delete_service;
 
 /// The tables with the parts of a service. Their keys begin with domain, project and service id.
-pub const SERVICE_TABLES: [RegistryTable; 6] = [
+pub const SERVICE_TABLES: [RegistryTable; 7] = [
     RegistryTable::Service,
     RegistryTable::Instance,
     RegistryTable::Schema,
     RegistryTable::Tags,
     RegistryTable::Rule,
     RegistryTable::Provider,
+    RegistryTable::OfflineMarks,
 ];
 
 /// The maximum number of services of one app. Each version counts.

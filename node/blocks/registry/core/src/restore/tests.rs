@@ -7,6 +7,7 @@ use super::*;
 use crate::memory::MemoryRegistry;
 use crate::restore_mark::RunStep;
 use crate::v4::center::{RegistryNode, registry_tenant, self_registration};
+use crate::v4::offline::InstanceAvailability::Offline;
 use crate::v4::sidecar::{RegisteredStatus, SidecarApp};
 
 const NOW: i64 = 1_700_000_000;
@@ -117,6 +118,38 @@ fn start_node(registry: &mut MemoryRegistry, name: &str, seed: u64) -> Value {
     body["service"]["serviceId"] = json!(format!("shop-of-{name}"));
     registration.body = body.to_string().into();
     run(registry, &registration)["serviceId"].clone()
+}
+
+#[test]
+fn the_offline_addresses_of_the_backup_and_of_the_cluster_both_apply() {
+    let [old, mut new] = ["old", "new"].map(|id| {
+        let mut registry = MemoryRegistry::default();
+        let instances = ["old", "new", "up"].map(|host| {
+            let endpoints = [format!("rest://{host}:1")];
+            json!({"instanceId": format!("{id}-{host}"), "hostName": host, "endpoints": endpoints})
+        });
+        let service = json!({"serviceId": id, "serviceName": "shop"});
+        let body = json!({"service": service, "instances": instances});
+        run(
+            &mut registry,
+            &of_client(Method::POST, "/v4/default/registry/microservices", &body),
+        );
+        let mark = offline::mark_request(&registry_tenant(), id, &format!("{id}:1"), Offline, NOW);
+        run(&mut registry, &mark);
+        registry
+    });
+    restore(&old, &mut new);
+
+    let rows: Vec<_> = new.store.scan(&[RegistryTable::Instance as u8]).collect();
+    assert_eq!(rows.len(), 6);
+    for row in rows {
+        let instance: MicroServiceInstance = read(row.value()).unwrap();
+        assert_eq!(
+            instance.status == "UP",
+            instance.host_name == "up",
+            "{instance:?}"
+        );
+    }
 }
 
 #[test]

@@ -133,6 +133,7 @@ fn is_untouched_nacos_service(store: &RowStore, tenant: &Tenant, id: &str) -> bo
     !has_rows(tenant.schemas(id).bytes())
         && !has_rows(tenant.rules(id).bytes())
         && !has_rows(tenant.tags(id).bytes())
+        && !has_rows(tenant.offline_marks(id).bytes())
 }
 
 #[cfg(test)]

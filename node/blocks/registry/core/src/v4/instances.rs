@@ -12,13 +12,14 @@ use serde::{Deserialize, Serialize};
 use super::center::is_center;
 use super::input::{self, MAX_BODY, MAX_INSTANCE, MAX_PROPERTIES, PropertiesBody};
 use super::leases::effective_check;
+use super::offline::{self, InstanceAvailability, OUT_OF_SERVICE};
 use super::validate;
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::keys::{self, RowKey};
 use crate::model::{
-    CALLBOARD, MicroService, MicroServiceInstance, RESERVED_PROPERTY_PREFIX, SIDECAR,
+    CALLBOARD, CONNECTION, MicroService, MicroServiceInstance, RESERVED_PROPERTY_PREFIX, SIDECAR,
     ServiceFramework,
 };
 use crate::response::{Failure, Handled, HandlerResponse};
@@ -113,6 +114,7 @@ pub(crate) fn put_all(
         transfer_to_nodes(tenant, service_id, draft)?;
     }
     draft.expect_present(&tenant.service(service_id));
+    let marks = offline::marks(tenant, service_id, draft)?;
 
     let mut ids = Vec::new();
     let mut new_count = 0;
@@ -127,13 +129,16 @@ pub(crate) fn put_all(
         ids.push(instance.instance_id.clone());
         if let Some(stored) = draft.get(&key)? {
             draft.renew_lease(&key);
-            if !should_replace(&stored, &instance) {
+            if !should_replace(&stored.into_reported(), &instance) {
                 continue;
             }
         } else {
             new_count += 1;
         }
-        draft.put(&key, &with_defaults(instance, service, call));
+        draft.put(
+            &key,
+            &with_defaults(instance, service, call).with_marks(&marks),
+        );
         changed = true;
     }
 
@@ -292,7 +297,34 @@ pub fn remove_expired(row_keys: &[Bytes], draft: &mut Draft<'_>) -> Result<(), F
 pub(crate) fn put_status(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let status = call.request.query("value").unwrap_or_default();
     validate::one_of("status", status, &STATUSES)?;
-    update_instance(call, draft, |instance| {
+    let instance = instance_from_path(call, draft)?;
+    set_status(call, instance, status, draft)?;
+    Ok(HandlerResponse::empty())
+}
+
+/// Sets the status of an instance, or takes an instance of Nacos offline or online.
+///
+/// Clients of Nacos do not use this API, so the caller is an operator. The next registration would
+/// replace a plain status.
+fn set_status(
+    call: &Call<'_>,
+    instance: MicroServiceInstance,
+    status: &str,
+    draft: &mut Draft<'_>,
+) -> Result<(), Failure> {
+    let availability = match status {
+        OUT_OF_SERVICE => Some(InstanceAvailability::Offline),
+        "UP" if instance.is_offline() => Some(InstanceAvailability::Online),
+        _ => None,
+    };
+    if instance.properties.contains_key(CONNECTION)
+        && let Some((address, availability)) = instance.address().zip(availability)
+    {
+        let service_id = &instance.service_id;
+        return offline::set_availability(&call.tenant, service_id, address, availability, draft);
+    }
+
+    update_row(call, instance, draft, |instance| {
         status.clone_into(&mut instance.status)
     })
 }
@@ -302,26 +334,24 @@ pub(crate) fn put_status(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 pub(crate) fn put_properties(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let PropertiesBody { mut properties } = input::parse_body(call, MAX_PROPERTIES)?;
     properties.extend(call.settings.instance_properties.clone());
-    update_instance(call, draft, |instance| {
+
+    let instance = instance_from_path(call, draft)?;
+    update_row(call, instance, draft, |instance| {
         instance
             .properties
             .retain(|name, _| name.starts_with(RESERVED_PROPERTY_PREFIX));
         instance.properties.extend(properties);
-    })
+    })?;
+    Ok(HandlerResponse::empty())
 }
 
-/// Applies `change` to the instance that the request path names.
-fn update_instance(
+/// Reads the instance that the request path names.
+fn instance_from_path(
     call: &Call<'_>,
     draft: &mut Draft<'_>,
-    change: impl FnOnce(&mut MicroServiceInstance),
-) -> Handled {
-    let key = key_from_path(call)?;
-    let instance = draft
-        .get(&key)?
-        .ok_or_else(|| instance_not_found("Service instance does not exist."))?;
-    update_row(call, instance, draft, change);
-    Ok(HandlerResponse::empty())
+) -> Result<MicroServiceInstance, Failure> {
+    let instance = draft.get(&key_from_path(call)?)?;
+    Ok(instance.ok_or_else(|| instance_not_found("Service instance does not exist."))?)
 }
 
 /// Applies `change` and stores the result. An unchanged instance is not written, which preserves
@@ -331,9 +361,12 @@ fn update_row(
     before: MicroServiceInstance,
     draft: &mut Draft<'_>,
     change: impl FnOnce(&mut MicroServiceInstance),
-) {
-    let mut instance = before.clone();
+) -> Result<(), Failure> {
+    let marks = offline::marks(&call.tenant, &before.service_id, draft)?;
+    let mut instance = before.clone().into_reported();
     change(&mut instance);
+    let mut instance = instance.with_marks(&marks);
+
     if instance != before {
         instance.mod_timestamp = call.request.now.to_string();
         draft.put(
@@ -344,6 +377,7 @@ fn update_row(
         );
         draft.put(&call.tenant.instance_change(&before.service_id), &());
     }
+    Ok(())
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -379,9 +413,7 @@ pub(crate) fn put_status_of_matching(call: &Call<'_>, draft: &mut Draft<'_>) -> 
     } in instances
     {
         if let Some(instance) = draft.get(&call.tenant.instance(&service_id, &instance_id))? {
-            update_row(call, instance, draft, |instance| {
-                instance.status.clone_from(&status)
-            });
+            set_status(call, instance, &status, draft)?;
         }
     }
     Ok(HandlerResponse::empty())

@@ -9,7 +9,7 @@ use super::center::is_center;
 use super::idle_versions::ServiceVersion;
 use super::input::{self, MAX_BODY};
 use super::rows::VersionKey;
-use super::{schemas, validate};
+use super::{offline, schemas, validate};
 use crate::applications::remove_unused_application;
 use crate::call::Call;
 use crate::draft::Draft;
@@ -160,7 +160,12 @@ pub(crate) fn restore_service(
         && let Some(replaced) = draft.get(&tenant.service(&other_id))?
     {
         let instances = draft.scan(&tenant.instances(&other_id))?;
+        let marks = offline::marks(tenant, &other_id, draft)?;
         delete_service(tenant, &replaced, draft)?;
+
+        if !marks.is_empty() {
+            draft.put(&tenant.offline_marks(id), &marks);
+        }
         for mut instance in instances {
             instance.service_id.clone_from(id);
             draft.put(&tenant.instance(id, &instance.instance_id), &instance);
@@ -193,6 +198,7 @@ fn delete_rows(tenant: &Tenant, service: &MicroService, draft: &mut Draft<'_>) {
     }
     draft.delete_prefix(&tenant.instances(service_id));
     draft.delete(&tenant.instance_change(service_id));
+    draft.delete(&tenant.offline_marks(service_id));
     draft.delete(&tenant.tags(service_id));
     draft.delete_prefix(&tenant.rules(service_id));
     draft.delete(&tenant.service(service_id));

@@ -4,7 +4,7 @@
 //! Most keys begin with the tenant, so they are built by methods of `Tenant`. A key with fewer
 //! parts than its table has is the prefix for a scan.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::keys::{RegistryTable, RowKey};
 use crate::model::{AccessRule, MicroService, MicroServiceInstance, SchemaRecord};
@@ -121,6 +121,11 @@ impl Tenant {
     /// The marker row whose revision is the last change of the service's instances.
     pub(crate) fn instance_change(&self, service_id: &str) -> RowKey<()> {
         self.key(RegistryTable::InstanceChange, &[service_id])
+    }
+
+    /// The addresses of a service that an operator has taken offline.
+    pub(crate) fn offline_marks(&self, service_id: &str) -> RowKey<BTreeSet<String>> {
+        self.key(RegistryTable::OfflineMarks, &[service_id])
     }
 
     /// The prefix of all instances of the domain, across its projects.

@@ -17,9 +17,9 @@ use callboard_registry_core::nacos::operator_domain;
 use callboard_registry_core::{RegistryRequest, Tenant, Verb};
 use callboard_types::Timestamp;
 use callboard_util::human::rfc3339;
-use http::StatusCode;
 use serde_json::{Value, json};
 
+use super::response::response_body;
 use crate::registry::ServiceRegistry;
 
 /// The maximum number of values of one key on a page. Their long texts are read from a replica.
@@ -254,21 +254,7 @@ async fn call_kie(
         RegistryRequest::internal(verb, &path, &tenant.domain, body, clock::wall().as_secs());
 
     let response = Box::pin(registry.handle_request(request)).await;
-    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-    let code = match response.status {
-        status if status.is_success() => return Ok(body),
-        StatusCode::NOT_FOUND => ApiCode::NotFound,
-        StatusCode::CONFLICT => ApiCode::Conflict,
-        status if status.is_client_error() => ApiCode::BadRequest,
-        _other => ApiCode::Unavailable,
-    };
-    Err(ApiError::new(
-        code,
-        format!(
-            "kie: {}",
-            body["detail"].as_str().unwrap_or("the request has failed")
-        ),
-    ))
+    response_body("kie", &response)
 }
 
 fn setting_line(value: KieOverview) -> SettingLine {

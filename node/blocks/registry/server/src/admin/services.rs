@@ -1,16 +1,19 @@
 //! Lists services, instances, contracts and methods of all tenants for operators, from this node's
-//! copy of the registry's rows. Also resets the password of the account `root`.
+//! copy of the registry's rows. Also takes instances offline, and resets the password of the
+//! account `root`.
 
 use callboard_admin::cluster::{
     CatalogueMethodRow, InstancesAnswer, MethodsAnswer, NewRootPassword, RegisteredService,
     SchemasAnswer, ServiceInstanceRow, ServiceLabel, ServiceSchemaRow, ServicesAnswer,
 };
 use callboard_admin::requests::{
-    ListInstances, ListMethods, ListSchemas, ListServices, SetRootPassword,
+    ListInstances, ListMethods, ListSchemas, ListServices, MarkInstance, SetRootPassword,
 };
+use callboard_base::clock;
 use callboard_handler::cursor::{cursor_from_parts, decode_cursor};
 use callboard_handler::errors::try_later;
 use callboard_http::error::{ApiCode, ApiError};
+use callboard_registry_core::Tenant;
 use callboard_registry_core::accounts::root_password::RootPasswordError;
 use callboard_registry_core::draft::LargeRow;
 use callboard_registry_core::listing::{
@@ -18,7 +21,10 @@ use callboard_registry_core::listing::{
 };
 use callboard_registry_core::response::Failure;
 use callboard_registry_core::store::RowStore;
+use callboard_registry_core::v4::offline::{InstanceAvailability, mark_request};
+use http::StatusCode;
 
+use super::response::response_body;
 use crate::registry::ServiceRegistry;
 
 /// The size limit of a page of methods. The contract that reaches it is the last one of the page.
@@ -94,12 +100,54 @@ pub async fn instances(
         host: row.host,
         status: row.status,
         endpoints: row.endpoints,
+        address: row.address,
+        offline: row.offline,
     });
 
     Ok(InstancesAnswer {
         instances: rows.collect(),
         next: next.map(cursor_from_parts),
     })
+}
+
+/// Takes the instances of a service at one address offline, or brings them back.
+///
+/// # Errors
+///
+/// The address is unknown, the service has too many marks, or the registry is unavailable.
+pub async fn mark_instance(
+    registry: &ServiceRegistry,
+    request: MarkInstance,
+) -> Result<(), ApiError> {
+    let MarkInstance {
+        domain,
+        project,
+        service,
+        address,
+        offline,
+    } = request;
+    let tenant = Tenant { domain, project };
+    let availability = if offline {
+        InstanceAvailability::Offline
+    } else {
+        InstanceAvailability::Online
+    };
+
+    let request = mark_request(
+        &tenant,
+        &service,
+        &address,
+        availability,
+        clock::wall().as_secs(),
+    );
+    let response = Box::pin(registry.handle_request(request)).await;
+    if response.status == StatusCode::NOT_FOUND {
+        return Err(ApiError::new(
+            ApiCode::NotFound,
+            "the service has no instance at this address",
+        ));
+    }
+    response_body("registry", &response).map(drop)
 }
 
 /// Returns a page of the contracts of services.
