@@ -10,6 +10,7 @@ mod contracts;
 mod engines;
 mod invoke;
 mod nacos;
+mod operated;
 mod parallel;
 mod ports;
 mod recorded;

@@ -94,7 +94,7 @@ pub enum ClientCommand {
     Backup(backup::BackupArgs),
     /// List the backups in a folder or a bucket, or read one through
     Backups(backups::BackupsArgs),
-    /// Copy actors and state into the running cluster: from Redis, JSON lines or data directories
+    /// Copy data into the running cluster: from Redis, JSON lines, data directories or Nacos
     Import(import::ImportArgs),
     /// Bring a backup into the running cluster, or only some actors of it
     Restore(Box<restore::RestoreArgs>),

@@ -1,6 +1,7 @@
 //! `import`: copies the state and reminders of data directories into a running cluster.
 //!
 //! ```text
+//!   nacos      the configurations of Nacos
 //!   foreign    Redis and JSON lines. The other parts are for directories
 //!   source     a directory that no node uses, and the copy of it that is opened
 //!   rows       its content, as requests
@@ -44,6 +45,7 @@ use rows::{ImportBatch, batches};
 use source::{ImportSource, StoreCopy};
 
 mod foreign;
+mod nacos;
 mod progress;
 mod rows;
 mod source;
@@ -51,7 +53,8 @@ mod source;
 #[derive(Debug, Args)]
 pub struct ImportArgs {
     /// redis://HOST:PORT/DB, a file of JSON lines (- for standard input), or the data directories
-    /// of the stopped nodes of one cluster. It is not changed
+    /// of the stopped nodes of one cluster; or nacos://USER@HOST:PORT, or a zip that Nacos has
+    /// exported. It is not changed
     #[arg(id = "dir", value_name = "SOURCE", required = true)]
     directories: Vec<PathBuf>,
     /// Replace what the cluster has under the same names; without this it is kept
@@ -98,15 +101,28 @@ pub async fn run(
     args: ImportArgs,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
+    let mode = if args.overwrite {
+        LoadMode::Overwrite
+    } else {
+        LoadMode::Keep
+    };
+    if let [source] = &*args.directories
+        && let Some(source) = nacos::NacosSource::detect(source)
+    {
+        return nacos::run(
+            &context.with_node(args.node),
+            source,
+            args.foreign,
+            mode,
+            out,
+        )
+        .await;
+    }
+
     let password = context.env.get("REDISCLI_AUTH");
     if let Some(source) =
         foreign::ForeignSource::from_args(&args.directories, &args.foreign, password)?
     {
-        let mode = if args.overwrite {
-            LoadMode::Overwrite
-        } else {
-            LoadMode::Keep
-        };
         return foreign::run(
             &context.with_node(args.node),
             source,

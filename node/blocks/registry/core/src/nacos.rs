@@ -31,6 +31,7 @@ mod routes;
 mod services;
 mod subjects;
 
+pub use configs::group_labels;
 pub use messages::{NacosMessage, NacosRefusal, NacosRequest};
 pub use name::{NacosName, operator_domain};
 pub(crate) use name::{group_to_application, namespace_to_domain};

@@ -58,23 +58,36 @@ const MAX_LINE_BYTES: u64 = 64 << 20;
 /// The number of rows between two progress updates.
 const PROGRESS_ROWS: u64 = 64;
 
-/// The flags of `import` that are only for Redis and for JSON lines.
+/// The flags of `import` that are not for data directories.
 #[derive(Debug, Default, PartialEq, Args)]
 pub struct ForeignArgs {
-    /// Count what Redis or the file has, and import nothing. No node needs to run
+    /// Count what Redis, Nacos or the file has, and import nothing. No node needs to run
     #[arg(long)]
-    dry_run: bool,
+    pub dry_run: bool,
     /// Import a source that was imported before. This also brings back what apps have deleted since
     #[arg(long)]
     again: bool,
     /// Leave out the rows that cannot be read; without this they stop the import before it begins
     #[arg(long)]
-    skip_unreadable: bool,
+    pub skip_unreadable: bool,
     #[command(flatten)]
     keys: DaprKeyOptions,
 }
 
-/// A source that is not a data directory.
+impl ForeignArgs {
+    /// Returns `--namespace` for an import from Nacos. Fails on the flags that do not apply to it.
+    pub fn take_nacos_namespace(&mut self) -> anyhow::Result<Option<String>> {
+        let namespace = self.keys.namespace.take();
+        ensure!(
+            !self.again && self.keys == DaprKeyOptions::default(),
+            "an import from Nacos takes only --namespace, --overwrite, --dry-run and \
+             --skip-unreadable"
+        );
+        Ok(namespace)
+    }
+}
+
+/// A source of state that is not a data directory.
 pub enum ForeignSource {
     Redis(Box<RedisSource>),
     File(PathBuf),

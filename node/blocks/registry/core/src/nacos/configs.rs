@@ -188,7 +188,8 @@ fn id_in_path(call: &Call<'_>) -> String {
     config_id(&call.tenant, call.parameter(1), call.parameter(2))
 }
 
-fn group_labels(group: &str) -> BTreeMap<String, String> {
+/// Returns the labels of the configurations in a group.
+pub fn group_labels(group: &str) -> BTreeMap<String, String> {
     if matches!(group, "" | DEFAULT_GROUP) {
         BTreeMap::new()
     } else {

@@ -10,7 +10,8 @@ pub struct DaprKeyOptions {
     /// Name of the Component that has Dapr's keys; without it statestore
     #[arg(long, value_name = "NAME")]
     pub store: Option<String>,
-    /// Namespace of the apps that have Dapr's keys; without it default
+    /// Namespace of the apps that have Dapr's keys; without it default. For Nacos, the namespace
+    /// that a zip goes into, or the only one that is read from a server
     #[arg(long, value_name = "NAME")]
     pub namespace: Option<String>,
     /// Leave out Dapr's keys that begin with this app id; may be repeated
