@@ -94,7 +94,11 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     } = start;
     let started_at = clock::monotonic();
     app_port::check_isolation(&config)?;
-    egress::set_own_apis(listeners.api_addresses());
+    let mut api_addresses = listeners.api_addresses();
+    if let Some(daprd) = &config.forwarding {
+        api_addresses.extend([daprd.http, daprd.grpc]);
+    }
+    egress::set_own_apis(api_addresses);
 
     let tasks = Tasks::new();
     let api_tls = api_tls_acceptor(&config, &tasks)?;

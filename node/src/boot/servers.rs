@@ -62,7 +62,7 @@ impl RunningServers {
         let invoker = wiring::start_invoker(node)?;
         invoker.metrics().register(&metrics);
         let bindings = start_bindings(node, &invoker, &metrics);
-        let apis = Arc::new(DaprApis::new(node, &invoker, bindings));
+        let apis = Arc::new(DaprApis::new(node, &invoker, bindings)?);
         node_metrics::register(&metrics, node, &apis);
 
         // Each kind of port has a server with connections of its own, so that a flood on one leaves

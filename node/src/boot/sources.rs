@@ -14,6 +14,7 @@ pub(crate) fn resource_source(config: &Config) -> ResourceSource {
         configurations: config.configurations.clone(),
         has_config_flag: config.has_explicit_configuration,
         ignored_middleware: config.ignored_middleware.clone(),
+        forwarded: config.forwarded_components().to_vec(),
         app_speaks_grpc: config
             .app
             .as_ref()

@@ -256,6 +256,8 @@ A flag wins over its variable. A flag without [env: ...] has none. A node also r
   NAMESPACE             The namespace of the app
   DAPR_HOST_IP          The default of --advertise
   CALLBOARD_BACKUP_KEY  The key of backups, if no file is given
+  CALLBOARD_FORWARD_API_TOKEN
+                        The token of the daprd of --forward-to, if it is not DAPR_API_TOKEN
   CALLBOARD_LOG         What is logged, for example info,callboard_raft=debug";
 
 /// Adds the flags of a node to a command. `-h` shows the common ones on one screen, and `--help`

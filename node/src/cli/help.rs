@@ -46,6 +46,7 @@ const TOPICS: &[Topic] = topics! {
     "mtls": "Encrypted links between nodes, and join tokens",
     "compatibility": "What of Dapr works, and what is different",
     "moving": "Bring data from Dapr's Redis, PostgreSQL and scheduler, and take it out again",
+    "forwarding": "Keep a daprd for other Components, and for apps that have not moved",
     "state-stores": "Values of your app, transactions, encryption",
     "pubsub": "Publish events, subscribe to topics, and send events to actors",
     "workflows": "Functions that survive crashes, and how to see what they wait for",

@@ -6,9 +6,10 @@
 //! id, as the original does. `dapr` uses free ports on the loopback address. `callboard` uses its
 //! default ports on the loopback address, or free ones if they are taken.
 //!
-//! `app_flags`, `log_flags` and `store_flags` read the flags of their topics.
+//! `app_flags`, `forward_flags`, `log_flags` and `store_flags` read the flags of their topics.
 
 mod app_flags;
+mod forward_flags;
 mod log_flags;
 mod store_flags;
 
@@ -221,6 +222,7 @@ fn read_config(
         secrets: secret_flags::read(reader),
         mtls: cluster_flags::mtls(reader),
         backup: backup_flags::read(reader),
+        forwarding: forward_flags::read(reader, &app_id),
         registry,
         ingress,
         cluster,

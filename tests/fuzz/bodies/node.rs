@@ -633,6 +633,7 @@ pub fn resources(data: &[u8]) {
         app_speaks_grpc: false,
         own_files: &Default::default(),
         ignored_middleware: &[],
+        forwarded: &[],
     };
     // The text after the last `---` is also the file of a secret store.
     let secrets = text.rsplit("---\n").next().unwrap_or_default();

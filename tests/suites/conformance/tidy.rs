@@ -221,11 +221,12 @@ fn block(directory: &Path) -> Option<&str> {
 fn the_cluster_and_the_building_blocks_stand_side_by_side() {
     // The exceptions: these blocks call actors or services, or publish events. Any block may use
     // the core of another one.
-    const CALLS: [(&str, &[&str]); 6] = [
+    const CALLS: [(&str, &[&str]); 7] = [
         ("pubsub", &["actors"]),
         ("workflow", &["actors"]),
         ("stores", &["actors", "pubsub"]),
         ("invoke", &["registry"]),
+        ("forwarding", &["invoke", "registry"]),
         ("bindings", &["actors", "invoke", "registry"]),
         ("ingress", &["actors", "invoke", "registry"]),
     ];

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
+use callboard_config::FORWARDING_HINT;
 use callboard_invoke::ServiceInvoker;
 use callboard_resources::{BINDING_TYPES, BindingTarget, LiveResources, Resources};
 use futures_util::FutureExt;
@@ -153,7 +154,7 @@ fn supported_operations(target: &BindingTarget) -> &'static [&'static str] {
 fn binding_not_found(resources: &Resources, name: &str) -> BindingFailure {
     let reason = resources.unsupported_bindings.get(name).map(|kind| {
         format!(
-            ": its type {kind} is not supported, only {} are",
+            ": its type {kind} is not supported, only {} are; {FORWARDING_HINT}",
             BINDING_TYPES.join(", ")
         )
     });

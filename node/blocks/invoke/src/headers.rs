@@ -18,7 +18,8 @@ use http::{HeaderMap, Method};
 /// app.
 pub(crate) const REFUSED: HeaderName = HeaderName::from_static("callboard-refused");
 
-const CALLEE_APP_ID: HeaderName = HeaderName::from_static("dapr-callee-app-id");
+/// Names the callee. In a proxied gRPC call, it takes precedence over `dapr-app-id`.
+pub const CALLEE_APP_ID: HeaderName = HeaderName::from_static("dapr-callee-app-id");
 
 /// The caller and the callee of an invocation.
 #[derive(Debug, Clone)]
@@ -78,7 +79,7 @@ pub(crate) fn set_parties(headers: &mut HeaderMap, parties: &CallParties) {
 
 /// Filters the headers of the response to a request with this method. A response to HEAD keeps its
 /// length, because it has no body.
-pub(crate) fn filter_response_for(method: &Method, headers: &mut HeaderMap) {
+pub fn filter_response_for(method: &Method, headers: &mut HeaderMap) {
     let length = headers.remove(CONTENT_LENGTH);
     filter_response(headers);
     if *method == Method::HEAD

@@ -18,13 +18,13 @@ use http::{Request, Response, Version};
 
 use super::ServiceInvoker;
 use super::failure::{InClusterError, UnansweredCall};
+use super::headers::CALLEE_APP_ID;
 use super::remote::HASH_KEY;
 use super::request::{InvokeRequest, StartTimeout};
 use super::resolver::CalleeLocation;
 use super::target::APP_ID;
 use crate::metrics::CallKind;
 
-const CALLEE: HeaderName = HeaderName::from_static("dapr-callee-app-id");
 pub(super) const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
 /// Why a call was not passed on, and how the resiliency policies count it.
@@ -42,7 +42,7 @@ impl ServiceInvoker {
     /// `Unavailable` the client may retry.
     pub async fn proxy(&self, mut request: Request<Body>) -> Result<Response<Body>, GrpcStatus> {
         let headers = request.headers_mut();
-        let callee = headers.remove(CALLEE);
+        let callee = headers.remove(CALLEE_APP_ID);
         let app_id = headers.remove(APP_ID);
         let hash_key = headers.remove(&HASH_KEY);
         let requested_target = callee

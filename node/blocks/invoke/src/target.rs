@@ -83,6 +83,14 @@ pub fn names_app(headers: &HeaderMap) -> bool {
     find_in_headers(headers).is_some()
 }
 
+/// Removes the headers that name the app to call. Other credentials stay.
+pub fn remove_from_headers(headers: &mut HeaderMap) {
+    headers.remove(APP_ID);
+    if names_app(headers) {
+        headers.remove(AUTHORIZATION);
+    }
+}
+
 fn find_in_headers(headers: &HeaderMap) -> Option<String> {
     let app_id = headers
         .get(&APP_ID)

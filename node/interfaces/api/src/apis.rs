@@ -10,6 +10,7 @@ use callboard_actors::api::ActorApi;
 use callboard_actors::jobs_api::JobApi;
 use callboard_bindings::OutputBindings;
 use callboard_bindings::api::BindingApi;
+use callboard_forwarding::DaprForwarder;
 use callboard_handler::path::{ApiVersion, RouteError};
 use callboard_handler::{DaprApi, DaprMethod, DaprRoute, HandlerFuture, MethodLookup, UnaryCall};
 use callboard_http::body::Body;
@@ -42,6 +43,8 @@ macro_rules! dapr_apis {
                 #[doc = concat!("The node's `", stringify!($api), "`.")]
                 pub $field: $api,
             )*
+            /// Takes the calls that a daprd serves, if the node has `--forward-to`.
+            pub(crate) forwarder: Option<Arc<DaprForwarder>>,
         }
 
         /// An HTTP route of one of the [`DaprApis`].
@@ -190,11 +193,15 @@ dapr_apis! {
 
 impl DaprApis {
     /// Creates the APIs of `node`, when its servers start.
+    ///
+    /// # Errors
+    ///
+    /// As [`DaprForwarder::start`].
     pub fn new(
         node: &NodeContext,
         invoker: &ServiceInvoker,
         bindings: Arc<OutputBindings>,
-    ) -> Self {
+    ) -> Result<Self, http::Error> {
         let context = &node.handler_context;
         let config = &node.config;
         let BuildingBlocks {
@@ -218,7 +225,13 @@ impl DaprApis {
             components.clone(),
         );
 
-        Self {
+        let forwarder = config
+            .forwarding
+            .clone()
+            .map(|daprd| DaprForwarder::start(context.clone(), daprd, invoker.calls().clone()))
+            .transpose()?;
+
+        Ok(Self {
             actors: ActorApi::new(context.clone(), actors.clone(), invoker.calls().clone()),
             state: state.clone(),
             pubsub,
@@ -228,7 +241,8 @@ impl DaprApis {
             secrets: SecretApi::new(context.clone(), components),
             configuration: ConfigurationApi::new(state, node.cluster.queries.clone()),
             locks: LockApi::new(context.clone(), actors.clone()),
-        }
+            forwarder,
+        })
     }
 
     /// Returns the metrics that the blocks compute at each scrape.

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   method       finds the method of a call
+//!   forwarding   the methods that may go to a daprd
 //!   record       counts and logs a call
 //!   metadata     the node's metadata
 //!   reflection   the description of the API, for tools
@@ -10,6 +11,7 @@
 //! The [`DaprApis`], the [operations] and the [admission](crate::admission) of requests are shared
 //! with HTTP. Calls of services that the node does not know are passed on to apps.
 
+mod forwarding;
 mod metadata;
 pub mod method;
 mod record;
@@ -237,6 +239,14 @@ impl GrpcApiInner {
         if let Err(denied) = tokens.authorize(RouteRight::App, request.headers_mut()) {
             self.on_unauthenticated(&called_method, &request);
             return unary::status_response(unauthenticated(denied));
+        }
+
+        if let Some(forwarder) = &self.apis.forwarder
+            && let Some(rpc) = forwarding::classify(&called_method)
+            && let Some(mut response) = forwarder.try_grpc(rpc, &mut request).await
+        {
+            trace.add_to_response(response.headers_mut());
+            return response;
         }
 
         let mut response = match called_method {

@@ -9,12 +9,14 @@
 //!
 //! `admin` serves the cluster API, `console` and `console_gateway` the web console, `registry` the
 //! service registry, and `health` and `metadata` Dapr's routes of these names. `cors`, `pipeline`
-//! (the user's middleware Components) and `spans` are parts of `middleware`.
+//! (the user's middleware Components) and `spans` are parts of `middleware`. `forwarding` finds the
+//! requests that go to a daprd.
 
 pub mod admin;
 pub mod console;
 mod console_gateway;
 mod cors;
+mod forwarding;
 mod health;
 mod metadata;
 mod middleware;
@@ -149,7 +151,14 @@ impl RequestHandler for HttpApi {
         let client = self.client;
         let response = inner
             .middleware
-            .serve(request, client, move |routed, request| {
+            .serve(request, client, move |routed, mut request| {
+                if let Some(forwarder) = &inner.apis.forwarder
+                    && let Ok(route) = &routed
+                    && let Some(response) = forwarding::try_forward(forwarder, route, &mut request)
+                {
+                    return Either::Left(response);
+                }
+
                 let large_part = match &routed {
                     Ok(route) if large_requests::may_be_large(request.body()) => parsed_part(route),
                     Ok(_) | Err(_) => None,

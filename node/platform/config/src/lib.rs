@@ -11,6 +11,7 @@
 //! and Kubernetes".
 
 mod app;
+mod forwarding;
 pub mod metrics;
 mod ports;
 pub mod readiness;
@@ -27,6 +28,7 @@ use metrics::MetricsSpec;
 use secrets::SecretsConfig;
 
 pub use app::{AppConfig, AppProtocol, HealthCheck};
+pub use forwarding::{FORWARDING_HINT, ForwardingConfig, qualified_app_id};
 pub use ports::{PortChoice, PortConfig, PortPurpose, all_interfaces, loopback};
 pub use registry::{AccountsConfig, RegistryConfig, RegistryScope};
 pub use tls::{CertificateFiles, MtlsConfig, ServerCertificate};
@@ -146,6 +148,8 @@ pub struct Config {
     pub ingress: IngressConfig,
     /// The `--backup-*` flags. `None`: the node makes no backups.
     pub backup: Option<BackupConfig>,
+    /// The `--forward-*` flags. `None`: the node serves all calls itself.
+    pub forwarding: Option<ForwardingConfig>,
 }
 
 impl Config {
@@ -200,6 +204,13 @@ impl Config {
             .listen_addresses(purpose)
             .iter()
             .all(IpAddr::is_loopback)
+    }
+
+    /// Returns the names of `--forward-components`.
+    pub fn forwarded_components(&self) -> &[String] {
+        self.forwarding
+            .as_ref()
+            .map_or(&[], |forwarding| &forwarding.components)
     }
 
     /// Whether the node runs beside an app. A gateway may serve an app that has no port.
@@ -271,6 +282,7 @@ impl Config {
             registry: RegistryConfig::default(),
             ingress: IngressConfig::default(),
             backup: None,
+            forwarding: None,
         }
     }
 }

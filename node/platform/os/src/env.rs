@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 /// The variables with secrets that the app of a node must not get.
-pub const NODE_SECRETS: [&str; 5] = [
+pub const NODE_SECRETS: [&str; 6] = [
     "CALLBOARD_JOIN_TOKEN",
     "CALLBOARD_OPERATOR_TOKEN",
     "CALLBOARD_REGISTRY_ROOT_PASSWORD",
     "CALLBOARD_BACKUP_KEY",
     "CALLBOARD_BACKUP_TO",
+    "CALLBOARD_FORWARD_API_TOKEN",
 ];
 
 /// The variables that give access to the backup bucket. This is global, like the environment.

@@ -11,11 +11,13 @@ use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_dapr::pubsub::subscription::TopicSubscription;
 
 use crate::error::ResourceFault;
+use crate::forwarded::FORWARDED_ACTOR_ADVICE;
 
 const REMOTE_BROKER_MESSAGE: &str =
     "names a broker on another host, but no event goes to that broker or comes from it";
 const ADVICE: &str = "if the built-in broker is meant, start with --built-in-broker, \
-                      or add `- {name: builtInBroker, value: \"true\"}` to spec.metadata";
+                      or add `- {name: builtInBroker, value: \"true\"}` to spec.metadata; \
+                      to keep that broker, see `callboard help forwarding`";
 
 /// Lists the Components that name a broker on another host, and lack the setting `builtInBroker`.
 pub(super) fn unconfirmed_remote(components: &[Arc<PubsubComponent>]) -> Vec<String> {
@@ -46,19 +48,24 @@ pub(super) fn remote_problem(name: String) -> Problem {
 /// Returns a `--check` error for each subscription that the broker cannot honour.
 pub(super) fn refused_subscriptions(
     components: &[Arc<PubsubComponent>],
+    forwarded: &[String],
     subscriptions: &[Arc<TopicSubscription>],
 ) -> Vec<ResourceFault> {
     let refusal = |subscription: &Arc<TopicSubscription>| {
-        let component = components
-            .iter()
-            .find(|candidate| candidate.name == subscription.pubsub)?;
-        let reason = subscription.terms(component).err()?;
+        let reason = if subscription.actor.is_some() && forwarded.contains(&subscription.pubsub) {
+            FORWARDED_ACTOR_ADVICE.to_owned()
+        } else {
+            let component = components
+                .iter()
+                .find(|candidate| candidate.name == subscription.pubsub)?;
+            subscription.terms(component).err()?.to_string()
+        };
         Some(ResourceFault {
             subject: format!(
                 "Subscription to {:?} of {:?}",
                 subscription.topic, subscription.pubsub
             ),
-            reason: reason.to_string(),
+            reason,
         })
     };
     subscriptions.iter().filter_map(refusal).collect()

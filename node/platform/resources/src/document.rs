@@ -599,6 +599,8 @@ pub struct ResourceReader<'a> {
     pub own_files: &'a OwnFiles,
     /// `--ignore-middleware`.
     pub ignored_middleware: &'a [String],
+    /// `--forward-components`.
+    pub forwarded: &'a [String],
     /// Whether the app speaks gRPC, in which case it cannot have an `appHttpPipeline`.
     pub app_speaks_grpc: bool,
 }

@@ -10,6 +10,7 @@
 //!   binding          cron, HTTP, SMTP and files
 //!   encryption       encryption of state values
 //!   pubsub           names for the built-in broker, and Subscriptions
+//!   forwarded        Components that a daprd serves
 //!   same_server      Components that name the same server
 //!   broker_checks    where the built-in broker cannot stand in for the named one
 //!   resiliency       Resiliency: timeouts, retries and circuit breakers
@@ -62,6 +63,7 @@ mod endpoint;
 mod error;
 pub mod executor;
 mod files;
+mod forwarded;
 pub mod kubernetes_api;
 pub mod middleware;
 mod misspelling;
@@ -88,6 +90,7 @@ pub use document::{
 pub use endpoint::HttpEndpoint;
 pub use error::{Error, IgnoredResource, ResourceFault};
 pub use files::{ResourceFiles, read_text};
+pub use forwarded::{FORWARDED_ACTOR_ADVICE, ForwardedComponent};
 pub use misspelling::{may_have_rules, resembles};
 pub use resources::current::{LiveResources, ResourcePart};
 pub use resources::{ResourceCheck, Resources, reload};

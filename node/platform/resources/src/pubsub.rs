@@ -82,8 +82,17 @@ pub(super) fn parse_component(
         }
     }
 
+    let is_forwarded = reader.forwarded.contains(&name);
     let mut settings = Vec::new();
     for item in spec.settings() {
+        // daprd interprets all other settings of a forwarded Component.
+        let is_scope = SCOPE_SETTINGS
+            .iter()
+            .any(|scope| item.name.trim().eq_ignore_ascii_case(scope));
+        if is_forwarded && !is_scope {
+            continue;
+        }
+
         let value = match item.value.secret() {
             // Settings without effect, such as the password of the external broker, are not
             // resolved, so their secrets need not exist.
@@ -176,6 +185,7 @@ pub(crate) mod tests {
             app_speaks_grpc: false,
             own_files: &Default::default(),
             ignored_middleware: &[],
+            forwarded: &[],
         };
         Resources::from_files(
             ResourceFiles {

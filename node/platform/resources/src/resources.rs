@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use callboard_config::FORWARDING_HINT;
 use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_dapr::pubsub::subscription::TopicSubscription;
 use callboard_policy::resiliency::{ResiliencyPolicies, spec};
@@ -28,6 +29,7 @@ use super::endpoint::HttpEndpoint;
 use super::error::{Error, IgnoreReason, IgnoredResource, ResourceFault};
 use super::executor::PolicyExecutors;
 use super::files::ResourceFiles;
+use super::forwarded::{self, ForwardedComponent};
 use super::middleware::{HttpMiddleware, HttpPipeline};
 use super::secrets::SecretStores;
 use super::store::StateComponent;
@@ -66,9 +68,11 @@ pub struct Resources {
     pub bindings: Vec<BindingComponent>,
     /// The types of all other bindings, by name. The error of a call names the type.
     pub unsupported_bindings: BTreeMap<String, String>,
-    /// The routes of the unsupported bindings that may be input bindings. They get no events, but
-    /// the app has handlers there.
+    /// The routes of unsupported and forwarded bindings that may be input bindings. The node
+    /// sends them no events, but the app has handlers there.
     pub unsupported_routes: Vec<String>,
+    /// The Components that a daprd serves for this app, by name.
+    pub forwarded: BTreeMap<String, ForwardedComponent>,
     /// The names and namespaces of the Resiliency resources.
     pub resiliencies: Vec<ResourceMetadata>,
     /// The executors of their policies. `None` without a Resiliency.
@@ -167,8 +171,11 @@ impl Resources {
             subject: "Resiliency".to_owned(),
             reason: format!("a target names the policy {name}, which no resource defines"),
         });
-        let refused =
-            broker_checks::refused_subscriptions(&resources.pubsubs, &resources.subscriptions);
+        let refused = broker_checks::refused_subscriptions(
+            &resources.pubsubs,
+            reader.forwarded,
+            &resources.subscriptions,
+        );
         let faults = broken.chain(missing).chain(refused).collect();
         let remote_brokers = broker_checks::unconfirmed_remote(&resources.pubsubs);
 
@@ -219,6 +226,15 @@ impl Resources {
             .filter(|warning| previous.is_none_or(|previous| !previous.warnings.contains(warning)))
         {
             tracing::warn!("{warning}");
+        }
+
+        for (name, ForwardedComponent { kind, .. }) in &self.forwarded {
+            if previous.is_none_or(|previous| !previous.forwarded.contains_key(name)) {
+                tracing::info!(
+                    "calls for {name} ({kind}) are forwarded to daprd; actors, workflows and \
+                     backups do not use it"
+                );
+            }
         }
 
         let is_known = |candidate: &Arc<PubsubComponent>| {
@@ -339,7 +355,18 @@ impl Resources {
             may_define_store: names_stores,
             may_define_pubsub: names_pubsubs,
             secret_stores,
+            component_names,
         } = found;
+        if let Some(name) = reader
+            .forwarded
+            .iter()
+            .find(|name| !component_names.contains(*name))
+        {
+            return Err(Error::WithoutEffect(format!(
+                "--forward-components: no valid file in --resources-path defines the Component \
+                 {name:?}; the node needs it for its scopes and routes"
+            )));
+        }
         let documents = resources.remove_denied(documents, &mut complaints);
 
         if !names_stores {
@@ -425,9 +452,10 @@ impl Resources {
         read: secrets::ReadFile<'_>,
         previous: Option<&Self>,
     ) -> (SecretStores, Vec<IgnoredResource>) {
-        let (stores, others): (Vec<_>, Vec<_>) = documents
-            .into_iter()
-            .partition(|(_, candidate)| secrets::is_store(candidate));
+        let (stores, others): (Vec<_>, Vec<_>) =
+            documents.into_iter().partition(|(_, candidate)| {
+                secrets::is_store(candidate) && !forwarded::is_forwarded(candidate, reader)
+            });
         let mut complaints: Vec<IgnoredResource> = Vec::new();
         let mut complain = |result: Result<(), IgnoreReason>, path, (kind, name): ResourceKey| {
             if let Err(reason) = result {
@@ -522,6 +550,18 @@ impl Resources {
                 self.endpoints.push(Arc::new(HttpEndpoint::from_document(
                     document, reader.env, secrets,
                 )?));
+            }
+            "Component" if forwarded::is_forwarded(&document, reader) => {
+                if document
+                    .spec_type()
+                    .is_some_and(|kind| kind.starts_with(binding::TYPE_PREFIX))
+                {
+                    self.unsupported_routes
+                        .extend(binding::input_route(&document));
+                }
+                let component =
+                    ForwardedComponent::from_document(document, reader, secrets, &self.uuid)?;
+                self.forwarded.insert(name, component);
             }
             "Component" if pubsub::is_component(&document) => {
                 self.pubsubs.push(Arc::new(pubsub::parse_component(
@@ -623,9 +663,11 @@ impl Resources {
                 .spec_type()
                 .filter(|kind| !kind.is_empty())
                 .ok_or("spec.type is missing".to_owned())?;
-            return Err(IgnoreReason::Unsupported(format!(
-                "components of type {kind} are not supported"
-            )));
+            let mut reason = format!("components of type {kind} are not supported");
+            if forwarded::is_forwardable(kind) {
+                reason = format!("{reason}; {FORWARDING_HINT}");
+            }
+            return Err(IgnoreReason::Unsupported(reason));
         }
         self.add_state_store(document, reader, secrets, previous)
     }
@@ -727,6 +769,7 @@ fn orphaned_subscription_warnings(resources: &Resources) -> Vec<String> {
     let orphaned = resources
         .subscriptions
         .iter()
+        .filter(|subscription| !resources.forwarded.contains_key(&subscription.pubsub))
         .filter(|subscription| resources.pubsub(&subscription.pubsub).is_none());
     orphaned
         .map(|subscription| {

@@ -28,6 +28,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use callboard_config::FORWARDING_HINT;
 use callboard_config::secrets::{SecretsConfig, SecretsStandIn};
 
 pub(crate) use self::file::ReadFile;
@@ -158,7 +159,8 @@ impl SecretStores {
                 ""
             };
             let reason = format!(
-                "secret stores of type {kind} are not supported{qualifier}; {STAND_IN_HINT}"
+                "secret stores of type {kind} are not supported{qualifier}; {STAND_IN_HINT}, or \
+                 {FORWARDING_HINT}"
             );
             self.unsupported.insert(name.clone());
             return self
@@ -338,7 +340,7 @@ impl SecretStores {
         let is_builtin_missing =
             store == BUILTIN && !self.hides_builtin && !self.stores.contains_key(BUILTIN);
         if is_builtin_missing || self.unsupported.contains(store) {
-            format!("{message}; {STAND_IN_HINT}")
+            format!("{message}; {STAND_IN_HINT}, or {FORWARDING_HINT}")
         } else {
             message.to_owned()
         }

@@ -264,7 +264,10 @@ impl StateComponent {
 }
 
 /// Reads the outbox settings. Returns `None` if the store is not meant to have an outbox.
-fn parse_outbox(spec: &ComponentSpec, reader: ResourceReader<'_>) -> Option<StateOutbox> {
+pub(super) fn parse_outbox(
+    spec: &ComponentSpec,
+    reader: ResourceReader<'_>,
+) -> Option<StateOutbox> {
     let names_broker = |value: &ResourceValue| match value.text(reader.env) {
         Ok(text) => text.is_some_and(|text| !text.trim().is_empty()),
         // The broker's name is a reference to a secret, so assume that it is set.

@@ -8,6 +8,7 @@ pub const CATALOG: ProblemCatalog = ProblemCatalog::new(&[
     callboard_actors::problems::ALL,
     callboard_stores::problems::ALL,
     callboard_backup::problems::ALL,
+    callboard_forwarding::problems::ALL,
     callboard_ingress_server::problems::ALL,
     callboard_pubsub_server::problems::ALL,
     callboard_registry_server::problems::ALL,

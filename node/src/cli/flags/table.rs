@@ -282,6 +282,38 @@ pub static FLAGS: &[FlagSpec] = &[
     )
     .env("CALLBOARD_BUILT_IN_BROKER"),
     FlagSpec::new(
+        "forward-to",
+        Value,
+        Api,
+        "ADDRESS",
+        "HTTP API of a daprd on loopback, for forwarded calls",
+    )
+    .env("CALLBOARD_FORWARD_TO"),
+    FlagSpec::new(
+        "forward-grpc-port",
+        Value,
+        Api,
+        "PORT",
+        "gRPC port of that daprd",
+    )
+    .env("CALLBOARD_FORWARD_GRPC_PORT"),
+    FlagSpec::new(
+        "forward-components",
+        Values,
+        Api,
+        "NAME,...",
+        "Components that it serves",
+    )
+    .env("CALLBOARD_FORWARD_COMPONENTS"),
+    FlagSpec::new(
+        "forward-apps",
+        Values,
+        Api,
+        "ID,...",
+        "Apps that it invokes",
+    )
+    .env("CALLBOARD_FORWARD_APPS"),
+    FlagSpec::new(
         "secrets-from",
         Value,
         Api,

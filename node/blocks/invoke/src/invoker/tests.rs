@@ -45,6 +45,7 @@ impl InvokeRig {
             app_speaks_grpc: false,
             own_files: &Default::default(),
             ignored_middleware: &[],
+            forwarded: &[],
         };
         let resources =
             LiveResources::new(Resources::load(&[file.path().to_owned()], &[], reader).unwrap());

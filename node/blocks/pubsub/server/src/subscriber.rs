@@ -50,7 +50,7 @@ use callboard_proto::dapr::runtime::{
 use callboard_pubsub_core::dead_letter;
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
 use callboard_pubsub_core::shard::outcome::{DeliveryOutcome, DeliveryRequest};
-use callboard_resources::LiveResources;
+use callboard_resources::{FORWARDED_ACTOR_ADVICE, LiveResources};
 use callboard_types::covers;
 use callboard_util::Instant;
 use futures_util::future::BoxFuture;
@@ -513,6 +513,18 @@ impl Subscriber {
         let already_logged = std::mem::take(&mut table.forbidden);
         let mut is_resolved = true;
         for (subscription, stream) in all {
+            // daprd subscribes for a forwarded Component, and delivers its events itself.
+            if resources.forwarded.contains_key(&subscription.pubsub) {
+                if subscription.actor.is_some() {
+                    refused.push(refusal(
+                        &subscription.pubsub,
+                        &subscription.topic,
+                        FORWARDED_ACTOR_ADVICE,
+                    ));
+                }
+                continue;
+            }
+
             let has_target = stream.is_some()
                 || parts.app.is_initialized()
                 || subscription.actor.is_some() && parts.app.may_host();

@@ -11,6 +11,8 @@ use callboard_telemetry::traces::span::Span;
 use http::{Method, Request};
 
 const CLASS: RequestClass = RequestClass::new("state", "v1");
+/// As in Dapr, a Configuration allows or denies queries separately.
+const QUERY: RequestClass = RequestClass::new("state", "v1alpha1");
 
 /// A call of the state API: the store and the operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,7 +67,11 @@ impl DaprRoute for StateRoute {
     }
 
     fn class(&self) -> &'static RequestClass {
-        &CLASS
+        if self.call == StateCall::Query {
+            &QUERY
+        } else {
+            &CLASS
+        }
     }
 
     fn parsed_part(&self) -> Option<ParsedPart> {
@@ -105,7 +111,7 @@ pub enum StateRpc {
     DeleteBulkState,
     /// Writes and deletes keys atomically.
     ExecuteStateTransaction,
-    /// Always fails, because no store supports queries.
+    /// Always fails, because the built-in store has no queries.
     QueryState,
 }
 
@@ -124,7 +130,11 @@ impl DaprMethod for StateRpc {
     }
 
     fn class(&self) -> &'static RequestClass {
-        &CLASS
+        if *self == Self::QueryState {
+            &QUERY
+        } else {
+            &CLASS
+        }
     }
 }
 

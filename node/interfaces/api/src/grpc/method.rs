@@ -82,9 +82,8 @@ impl CalledMethod {
     pub fn class(&self) -> &'static RequestClass {
         match self {
             CalledMethod::Dapr(rpc) => rpc.as_dyn().class(),
-            CalledMethod::Unsupported(_) | CalledMethod::NotOffered | CalledMethod::Unknown => {
-                &classes::ALWAYS_OFFERED
-            }
+            CalledMethod::Unsupported(part) => part.class(),
+            CalledMethod::NotOffered | CalledMethod::Unknown => &classes::ALWAYS_OFFERED,
             CalledMethod::Reflection(_) => &classes::METADATA,
             CalledMethod::Proxied => &callboard_invoke::api::CLASS,
         }
@@ -150,8 +149,8 @@ mod tests {
             served(BlockMethod::Pubsub(PubsubRpc::BulkPublishEvent))
         );
         for (name, part) in [
-            ("SubtleSignAlpha1", UnsupportedApi::Cryptography),
-            ("ConverseAlpha2", UnsupportedApi::Conversation),
+            ("SubtleSignAlpha1", UnsupportedApi::SubtleCryptography),
+            ("ConverseAlpha2", UnsupportedApi::ConversationAlpha2),
         ] {
             assert_eq!(of(name), CalledMethod::Unsupported(part), "{name}");
         }

@@ -95,8 +95,8 @@ impl ApiRoute {
             | Self::HealthzOutbound
             | Self::Admin(_)
             | Self::Ingress(_)
-            | Self::Unsupported(_)
             | Self::NotFound => &classes::ALWAYS_OFFERED,
+            Self::Unsupported(part) => part.class(),
         }
     }
 }

@@ -75,6 +75,7 @@ pub fn operation(routed: &Result<ApiRoute, RouteError>) -> String {
         Ok(ApiRoute::Admin(_)) => "Cluster".to_owned(),
         Ok(ApiRoute::Registry) => "Registry".to_owned(),
         Ok(ApiRoute::Ingress(_)) => "Ingress".to_owned(),
-        Ok(ApiRoute::Unsupported(_) | ApiRoute::NotFound) | Err(_) => "Refused".to_owned(),
+        Ok(ApiRoute::Unsupported(part)) => part.name().to_owned(),
+        Ok(ApiRoute::NotFound) | Err(_) => "Refused".to_owned(),
     }
 }

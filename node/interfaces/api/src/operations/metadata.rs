@@ -283,8 +283,8 @@ fn state_store_info(store: &StateComponent) -> ComponentInfo<'_> {
     }
 }
 
-/// Lists all components except state stores: secret stores, middleware, pub/sub, bindings, lock
-/// stores and configuration stores.
+/// Lists all components except built-in state stores: secret stores, middleware, pub/sub, bindings,
+/// lock stores, configuration stores and forwarded Components.
 pub fn non_state_components(resources: &Resources) -> impl Iterator<Item = ComponentInfo<'_>> {
     let secrets = resources
         .secrets
@@ -305,6 +305,16 @@ pub fn non_state_components(resources: &Resources) -> impl Iterator<Item = Compo
         .locks
         .iter()
         .chain(&resources.configuration_stores);
+    let forwarded = resources
+        .forwarded
+        .iter()
+        .map(|(name, component)| ComponentInfo {
+            name,
+            kind: &component.kind,
+            version: "v1",
+            // Only daprd knows them.
+            capabilities: &[],
+        });
 
     secrets
         .chain(middleware)
@@ -317,6 +327,7 @@ pub fn non_state_components(resources: &Resources) -> impl Iterator<Item = Compo
             version: "v1",
             capabilities: capabilities_for(kind),
         })
+        .chain(forwarded)
 }
 
 /// Returns Dapr's capability names for a component of this type.

@@ -1,20 +1,28 @@
-//! Parts of the Dapr API that this runtime does not have. The error names the part, so that the
-//! user knows that the request was right but the part is missing.
+//! Parts of the Dapr API that this runtime does not have, and serves only by forwarding. The error
+//! names the part, so that the user knows that the request was right but the part is missing.
 
+use callboard_config::FORWARDING_HINT;
+use callboard_handler::path::ApiVersion;
+use callboard_handler::{RequestClass, RequestPool};
 use callboard_http::error::{ApiCode, ApiError};
 
+/// A missing part. A Configuration allows or denies each of them separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnsupportedApi {
     Cryptography,
-    Conversation,
+    SubtleCryptography,
+    ConversationAlpha1,
+    ConversationAlpha2,
 }
 
 impl UnsupportedApi {
-    /// Finds the part by the path segment after the version.
-    pub fn from_path_segment(segment: &str) -> Option<Self> {
+    /// Finds the part by the version of a path, and the segment after it.
+    pub fn from_path_segment(version: ApiVersion, segment: &str) -> Option<Self> {
         Some(match segment {
-            "crypto" | "subtlecrypto" => UnsupportedApi::Cryptography,
-            "conversation" => UnsupportedApi::Conversation,
+            "crypto" => Self::Cryptography,
+            "subtlecrypto" => Self::SubtleCryptography,
+            "conversation" if version == ApiVersion::Alpha1 => Self::ConversationAlpha1,
+            "conversation" => Self::ConversationAlpha2,
             _ => return None,
         })
     }
@@ -27,21 +35,41 @@ impl UnsupportedApi {
             .unwrap_or(name);
 
         Some(match base_name {
-            "Encrypt" | "Decrypt" => UnsupportedApi::Cryptography,
-            "Converse" => UnsupportedApi::Conversation,
-            base_name if base_name.starts_with("Subtle") => UnsupportedApi::Cryptography,
+            "Encrypt" | "Decrypt" => Self::Cryptography,
+            "Converse" if name.ends_with("Alpha1") => Self::ConversationAlpha1,
+            "Converse" => Self::ConversationAlpha2,
+            base_name if base_name.starts_with("Subtle") => Self::SubtleCryptography,
             _ => return None,
         })
     }
 
+    /// Returns the admission rules.
+    pub fn class(self) -> &'static RequestClass {
+        const fn calls(name: &'static str, version: &'static str) -> RequestClass {
+            RequestClass::new(name, version).in_pool(RequestPool::Calls)
+        }
+
+        match self {
+            Self::Cryptography => const { &calls("crypto", "v1alpha1") },
+            Self::SubtleCryptography => const { &calls("subtlecrypto", "v1alpha1") },
+            Self::ConversationAlpha1 => const { &calls("conversation", "v1alpha1") },
+            Self::ConversationAlpha2 => const { &calls("conversation", "v1alpha2") },
+        }
+    }
+
+    /// Returns the name of the API, for errors and spans.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Cryptography | Self::SubtleCryptography => "cryptography",
+            Self::ConversationAlpha1 | Self::ConversationAlpha2 => "conversation",
+        }
+    }
+
     pub fn to_error(self) -> ApiError {
-        let api = match self {
-            UnsupportedApi::Cryptography => "cryptography API",
-            UnsupportedApi::Conversation => "conversation API",
-        };
-        ApiError::new(
-            ApiCode::ApiUnimplemented,
-            format!("this API is not implemented: this runtime has no {api}"),
-        )
+        let api = self.name();
+        let message = format!(
+            "this API is not implemented: this runtime has no {api} API; {FORWARDING_HINT}"
+        );
+        ApiError::new(ApiCode::ApiUnimplemented, message)
     }
 }

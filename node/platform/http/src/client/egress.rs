@@ -45,7 +45,8 @@ const METADATA_ADDRESSES: [IpAddr; 14] = [
 /// The addresses at which this process serves APIs.
 static OWN_APIS: OnceLock<Vec<SocketAddr>> = OnceLock::new();
 
-/// Registers the addresses at which this process serves APIs. Only the first call counts.
+/// Registers the addresses at which this process, or the daprd to which it forwards, serves APIs.
+/// Only the first call counts.
 pub fn set_own_apis(addresses: Vec<SocketAddr>) {
     OWN_APIS.get_or_init(|| addresses);
 }

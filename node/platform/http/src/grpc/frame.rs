@@ -102,6 +102,12 @@ pub fn encode(message: &impl Message) -> Bytes {
     frame.freeze()
 }
 
+/// Adds the prefix to a message that [`read_unary`] has returned.
+pub fn with_prefix(message: &[u8]) -> Bytes {
+    let length = u32::try_from(message.len()).unwrap_or(u32::MAX);
+    [&[0][..], &length.to_be_bytes(), message].concat().into()
+}
+
 /// Decodes a message from a client or an app. Its fields count as body memory until the returned
 /// `HeldMemory` is dropped.
 ///
@@ -249,6 +255,22 @@ pub async fn read_unary(mut body: Body, limit: u64) -> Result<Bytes, Error> {
     }
 
     result
+}
+
+/// Reads a stream until its first message is complete, and returns all bytes that were read, for
+/// [`extract_message`]. They may include later messages.
+///
+/// # Errors
+///
+/// The message is too large, compressed or incomplete, or the body fails.
+pub async fn read_through_first(body: &mut Body, limit: u64) -> Result<Bytes, Error> {
+    let mut pace = CollectPace::default();
+    let mut buffer = BytesMut::new();
+    while parse_prefix(&buffer, limit)?.is_none_or(|length| buffer.len() < PREFIX_LEN + length) {
+        let chunk = body.next_chunk_paced(&mut pace).await?;
+        buffer.extend_from_slice(&chunk.ok_or(Error::Truncated)?);
+    }
+    Ok(buffer.freeze())
 }
 
 /// Reads the leading bytes of an oversized message into `beginning`.

@@ -34,6 +34,8 @@ pub(super) struct FoundDocuments {
     pub may_define_pubsub: bool,
     /// The names of all secret stores, also of those for other apps.
     pub secret_stores: BTreeSet<String>,
+    /// The names of all Components, also of those for other apps.
+    pub component_names: BTreeSet<String>,
 }
 
 impl FoundDocuments {
@@ -122,6 +124,9 @@ impl FoundDocuments {
         let (kind, name) = document.key();
         self.may_define_store |= store::is_intended_store(&document);
         self.may_define_pubsub |= pubsub::is_intended_component(&document);
+        if kind == "Component" {
+            self.component_names.insert(name.clone());
+        }
         if secrets::is_store(&document) {
             self.secret_stores.insert(name.clone());
         }

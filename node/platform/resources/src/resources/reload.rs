@@ -47,6 +47,8 @@ pub struct ResourceSource {
     pub has_config_flag: bool,
     /// `--ignore-middleware`.
     pub ignored_middleware: Vec<String>,
+    /// `--forward-components`.
+    pub forwarded: Vec<String>,
     /// Whether the app speaks gRPC. See [`ResourceReader::app_speaks_grpc`].
     pub app_speaks_grpc: bool,
     /// Whether a state store with the default name must exist, even if the files define only
@@ -87,6 +89,7 @@ impl ResourceSource {
             secrets: &self.secrets,
             own_files: &self.own_files,
             ignored_middleware: &self.ignored_middleware,
+            forwarded: &self.forwarded,
             app_speaks_grpc: self.app_speaks_grpc,
         }
     }

@@ -29,6 +29,7 @@ fn read_ignoring(
 pub(super) fn read_files(ignored: &[&str], files: ResourceFiles) -> Result<Resources, Error> {
     let ignored: Vec<String> = ignored.iter().map(|name| (*name).to_owned()).collect();
     let reader = ResourceReader {
+        forwarded: &[],
         app_id: "app",
         namespace: None,
         env: |_| None,

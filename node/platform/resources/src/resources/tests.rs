@@ -20,6 +20,7 @@ const READER: ResourceReader<'static> = ResourceReader {
     },
     app_speaks_grpc: false,
     ignored_middleware: &[],
+    forwarded: &[],
     own_files: &OwnFiles {
         secrets: Vec::new(),
         settings: Vec::new(),

@@ -93,6 +93,11 @@ impl SecretRules {
         unknown.map(check).collect()
     }
 
+    /// Whether the rules may deny a secret of `store`.
+    pub fn restricts(&self, store: &str) -> bool {
+        self.denies_all || self.has_scope(store)
+    }
+
     pub(super) fn has_scope(&self, store: &str) -> bool {
         self.scopes.iter().any(|scope| scope.store_name == store)
     }

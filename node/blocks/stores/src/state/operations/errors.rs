@@ -10,6 +10,7 @@ use callboard_actors::Error;
 use callboard_actors::api::errors::common_error;
 use callboard_actors::api::transaction::Error as InvalidChange;
 use callboard_actors::owner::Error as OwnerError;
+use callboard_config::FORWARDING_HINT;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc;
 use callboard_http::grpc::detail::ErrorDetail;
@@ -175,7 +176,7 @@ pub fn query_unsupported(store: &StateComponent) -> ApiError {
     ];
     ApiError::new(
         ApiCode::StateStoreNotSupported,
-        "state store does not support querying",
+        format!("state store does not support querying; {FORWARDING_HINT}"),
     )
     .with_details(details)
 }

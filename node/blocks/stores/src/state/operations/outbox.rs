@@ -60,6 +60,13 @@ impl<'a> OutboxEvents<'a> {
         let StateOutbox::Topic { pubsub, topic } = outbox else {
             return Err(errors::incomplete_outbox(store));
         };
+        if api.node.config.forwarded_components().contains(pubsub) {
+            let message = format!(
+                "the outbox of {} cannot publish to the forwarded Component {pubsub}",
+                store.name
+            );
+            return Err(ApiError::new(ApiCode::PublishOutbox, message));
+        }
         if has_idempotency_key(head, operations) {
             return Err(ApiError::bad_request(
                 "a transaction with an outbox takes no idempotency key: use an ETag",

@@ -71,7 +71,7 @@ fn match_path(method: &Method, path: &str) -> Result<Option<ApiRoute>, RouteErro
     };
     let unsupported = || {
         let (first_segment, _) = rest.split_once('/')?;
-        UnsupportedApi::from_path_segment(first_segment).map(ApiRoute::Unsupported)
+        UnsupportedApi::from_path_segment(version, first_segment).map(ApiRoute::Unsupported)
     };
     Ok(route.or_else(unsupported))
 }

@@ -290,7 +290,7 @@ fn missing_parts_of_the_api_are_recognised() {
     for (path, part) in [
         (
             "/v1.0-alpha2/conversation/c/converse",
-            UnsupportedApi::Conversation,
+            UnsupportedApi::ConversationAlpha2,
         ),
         (
             "/v1.0-alpha1/crypto/c/encrypt",

@@ -33,6 +33,7 @@ impl ReloadScene {
             ignored_middleware: Vec::new(),
             confirms_built_in_broker: false,
             needs_default_store: false,
+            forwarded: Vec::new(),
             app_id: "app".into(),
             namespace: None,
             env: |_| None,

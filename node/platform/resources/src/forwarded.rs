@@ -1,0 +1,81 @@
+//! The Components of `--forward-components`, which a daprd serves.
+//!
+//! The node reads their files only for the rules that it applies itself, and creates no store,
+//! broker or binding for them. Each name must have a file: otherwise its scopes and its callback
+//! route would be unknown, and a misspelled name would leave the real Component built in.
+
+use callboard_dapr::pubsub::component::PubsubComponent;
+
+use crate::document::{ComponentSpec, ResourceDocument, ResourceReader};
+use crate::error::IgnoreReason;
+use crate::secrets::SecretStores;
+use crate::store::StateOutbox;
+use crate::{pubsub, store};
+
+/// Why a subscription for actors is refused on a forwarded Component, and what to do.
+pub const FORWARDED_ACTOR_ADVICE: &str =
+    "use the built-in broker: a forwarded Component cannot deliver events to actors";
+
+/// The first parts of the types whose calls can be forwarded.
+const CATEGORIES: [&str; 8] = [
+    "bindings",
+    "configuration",
+    "conversation",
+    "crypto",
+    "lock",
+    "pubsub",
+    "secretstores",
+    "state",
+];
+
+/// A forwarded Component that this app may use.
+#[derive(Debug)]
+pub struct ForwardedComponent {
+    /// `spec.type`, such as `pubsub.kafka`.
+    pub kind: String,
+    /// The topic scopes of a pub/sub Component. Its other settings are not read.
+    pub topic_scopes: Option<PubsubComponent>,
+    /// The pub/sub Component of a state store's outbox, unless that is forwarded too.
+    pub unreachable_outbox: Option<String>,
+}
+
+impl ForwardedComponent {
+    pub(crate) fn from_document(
+        document: ResourceDocument,
+        reader: ResourceReader<'_>,
+        secrets: &SecretStores,
+        uuid: &str,
+    ) -> Result<Self, IgnoreReason> {
+        let kind = document.spec_type().unwrap_or_default().to_owned();
+        if !is_forwardable(&kind) {
+            return Err(format!("components of type {kind:?} cannot be forwarded").into());
+        }
+
+        let mut component = Self {
+            kind,
+            topic_scopes: None,
+            unreachable_outbox: None,
+        };
+        if pubsub::is_component(&document) {
+            component.topic_scopes =
+                Some(pubsub::parse_component(document, reader, secrets, uuid)?);
+        } else if let Some(StateOutbox::Topic { pubsub, .. }) =
+            store::parse_outbox(&document.spec::<ComponentSpec>()?, reader)
+            && !reader.forwarded.contains(&pubsub)
+        {
+            component.unreachable_outbox = Some(pubsub);
+        }
+        Ok(component)
+    }
+}
+
+/// Whether `--forward-components` names the document.
+pub(crate) fn is_forwarded(document: &ResourceDocument, reader: ResourceReader<'_>) -> bool {
+    document.kind == "Component" && reader.forwarded.contains(&document.metadata.name)
+}
+
+/// Whether the calls for a Component of this type can be forwarded.
+pub(crate) fn is_forwardable(kind: &str) -> bool {
+    kind.split_once('.')
+        .is_some_and(|(category, _)| CATEGORIES.contains(&category))
+}
