@@ -30,6 +30,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::forwarded::ForwardedNames;
 use crate::source::{
     BackupSource, BasePage, BaseScan, ChangePage, ChangeRange, ClusterCut, SourceError,
 };
@@ -64,6 +65,7 @@ pub struct ClusterSource {
     generation: u64,
     /// The leaders of the last cut. They are queried first, because they have applied all of it.
     leaders: Arc<Mutex<BTreeMap<PartitionId, NodeId>>>,
+    forwarded: Arc<ForwardedNames>,
 }
 
 /// The result of a successful attempt at a cut.
@@ -78,6 +80,9 @@ struct TimedEnds {
 #[async_trait]
 impl BackupSource for ClusterSource {
     async fn cut(&self) -> Result<ClusterCut, SourceError> {
+        let view = self.view.borrow().clone();
+        let forwarded = self.forwarded.gather(&*self.links, &view).await;
+
         for limit in HOLD_LIMITS {
             let state = self.state();
             let (Some(cluster), Some(settings)) = (state.cluster, &state.settings) else {
@@ -107,6 +112,7 @@ impl BackupSource for ClusterSource {
                         .filter_map(|(log, end)| Some((log.0, end.forked_at?)))
                         .collect(),
                     max_partitions: state.partition_map().max_count(),
+                    forwarded,
                 });
             }
         }
@@ -193,6 +199,7 @@ impl ClusterSource {
             view,
             generation: context.recovery_generation,
             leaders: Arc::default(),
+            forwarded: Arc::default(),
         }
     }
 

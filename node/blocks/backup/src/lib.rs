@@ -15,6 +15,7 @@
 //!   writer     lines -> objects (`object`, `key`) -> a manifest for each cut (`manifest`, `names`); retention
 //!   inventory  checks that the objects of a writer are still there
 //!   history    which of two manifests is the later one, without a clock
+//!   forwarded  the Components whose data is not in the cluster
 //!   store      the directory or bucket (`url`, `transport`)
 //!   catalog    decides which manifest restores a moment, and which backups may go
 //!   reader     lists backups, follows a chain of manifests, verifies
@@ -71,6 +72,7 @@ pub mod continuous_backup;
 pub mod driver;
 mod error;
 mod fold;
+mod forwarded;
 #[doc(hidden)]
 pub mod fuzzing;
 mod history;

@@ -7,6 +7,8 @@
 //! continue the same backup make two branches, and each is complete. So the bucket needs neither
 //! locks nor conditional writes.
 
+use std::collections::BTreeSet;
+
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use callboard_types::Timestamp;
@@ -39,6 +41,9 @@ pub struct BackupOrigin {
     /// The partition limit from the [cut](crate::source::ClusterCut::max_partitions), or `None` in
     /// backups of earlier builds.
     pub max_partitions: Option<u32>,
+    /// The Components that a daprd has served at any cut so far. The backup lacks their data.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub forwarded: BTreeSet<String>,
 }
 
 /// A backup up to one of its cuts.

@@ -3,7 +3,7 @@
 //! A source keeps nothing for its caller, so each call can be repeated, and several drivers can use
 //! one cluster. A **log** is one Raft group. Only the source knows what its number means.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
@@ -59,6 +59,8 @@ pub struct ClusterCut {
     /// The maximum number of partitions that the cluster can reach. The shards of outboxes and
     /// actors depend on it.
     pub max_partitions: u32,
+    /// The Components that running nodes forward to a daprd. No log has their data.
+    pub forwarded: BTreeSet<String>,
     /// The highest revision or epoch that the source knows, or 0.
     pub highest: u64,
 }

@@ -10,6 +10,7 @@ use callboard_network::queries::NodeQueryClient;
 use crate::capture::{self, ClusterSource};
 use crate::continuous_backup::{BackupStatusQuery, ContinuousBackup};
 use crate::error::Error;
+use crate::forwarded::ForwardedQuery;
 
 /// A running node's part in backups.
 pub struct NodeBackup {
@@ -53,10 +54,12 @@ impl<'a> StartingBackup<'a> {
         }
     }
 
-    /// Adds the handlers for reads of this node's replicas, and for [`BackupStatusQuery`].
+    /// Adds the handlers for reads of this node's replicas, and for the queries of backups.
     pub fn serve_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
         let backup = self.continuous.clone();
+        let forwarded = self.context.config.forwarded_components().to_vec();
         capture::serve(handlers, &self.context.groups)
+            .serve_query(move |_: ForwardedQuery| forwarded.clone())
             .serve_query(move |_: BackupStatusQuery| backup.as_ref().map(ContinuousBackup::report))
     }
 

@@ -255,6 +255,11 @@ impl BackupWriter {
         Ok(())
     }
 
+    /// Adds to the forwarded Components that the next manifest names.
+    pub(crate) fn add_forwarded(&mut self, names: impl Iterator<Item = String>) {
+        self.summary.origin.forwarded.extend(names);
+    }
+
     /// Stores all that was added, and then a manifest: the backup can be restored at this cut. The
     /// first commit ends the base. Its cut must have begun after the last row was read.
     ///

@@ -174,6 +174,8 @@ pub struct ClusterCutShape {
     /// The maximum number of partitions that the cluster can reach. The shards of outboxes and
     /// actors depend on it.
     pub max_partitions: u32,
+    /// The Components that running nodes forward to a daprd. No log has their data.
+    pub forwarded: Vec<String>,
     /// The highest revision or epoch that the node knows, or 0.
     pub highest: u64,
 }

@@ -18,7 +18,7 @@ use clap::Args;
 use futures_util::future::join_all;
 
 use crate::backup_source::ApiSource;
-use crate::backups::BackupPlaceArgs;
+use crate::backups::{BackupPlaceArgs, print_forwarded};
 use crate::client::ApiEndpoint;
 use crate::context::{ClientContext, NodeSelector};
 use crate::operator_client::OperatorClient;
@@ -90,6 +90,7 @@ pub async fn run(
              --key-file they are in it."
         )?;
     }
+    print_forwarded(&summary.origin, out)?;
     Ok(0)
 }
 

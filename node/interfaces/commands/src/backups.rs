@@ -7,8 +7,8 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use callboard_backup::{
-    BackupChoice, BackupKey, BackupStore, BackupSummary, BackupUrl, Error, KEY_VARIABLE,
-    ListedBackup, time_text,
+    BackupChoice, BackupKey, BackupOrigin, BackupStore, BackupSummary, BackupUrl, Error,
+    KEY_VARIABLE, ListedBackup, time_text,
 };
 use callboard_os::env::ProcessEnv;
 use callboard_util::human::{pluralize, size};
@@ -131,7 +131,25 @@ async fn verify(store: &BackupStore, out: &mut impl Write) -> anyhow::Result<u8>
     if !origin.has_secrets {
         writeln!(out, "It has no secrets, because it was made without a key.")?;
     }
+    print_forwarded(origin, out)?;
     Ok(0)
+}
+
+/// Names the forwarded Components whose data a backup lacks, if there are any.
+pub(crate) fn print_forwarded(origin: &BackupOrigin, out: &mut impl Write) -> std::io::Result<()> {
+    if origin.forwarded.is_empty() {
+        return Ok(());
+    }
+    let names: Vec<_> = origin
+        .forwarded
+        .iter()
+        .map(|name| table::printable(name))
+        .collect();
+    writeln!(
+        out,
+        "It lacks the data of the Components that a daprd serves: {}.",
+        names.join(", ")
+    )
 }
 
 fn fail_if_any(problems: Vec<Error>, title: &str) -> anyhow::Result<u8> {
@@ -186,7 +204,7 @@ fn to_json(backup: &ListedBackup) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use callboard_backup::{BackupCut, BackupOrigin, BackupRecord};
+    use callboard_backup::{BackupCut, BackupRecord};
     use callboard_types::Timestamp;
 
     use super::*;
@@ -233,6 +251,7 @@ mod tests {
             version,
             is_continuous: false,
             has_secrets: false,
+            forwarded: [].into(),
             max_partitions: None,
         };
         let mut writer = store.begin(origin, Timestamp(0)).unwrap();

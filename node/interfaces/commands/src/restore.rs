@@ -42,7 +42,7 @@ use selection::{
     BackupContents, NO_SUCH_ACTOR, RestoredRows, UnseenNames, cluster_choice, layout_for,
 };
 
-use crate::backups::BackupPlaceArgs;
+use crate::backups::{BackupPlaceArgs, print_forwarded};
 use crate::context::{ClientContext, NodeSelector};
 use crate::loader::{ImportClient, LoadTotals, RowLoader, is_workflow_type, parse_response};
 use crate::progress_line::ProgressLine;
@@ -330,7 +330,7 @@ fn describe_backup(
             "It was made without a key, so it has no secrets. See `callboard help backup-restore`."
         )?;
     }
-    Ok(())
+    print_forwarded(&point.summary.origin, out)
 }
 
 /// Chooses the backup and the point in time to restore.

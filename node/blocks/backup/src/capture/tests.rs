@@ -66,6 +66,7 @@ fn source(
         view: watch::channel(Arc::default()).1,
         generation: 0,
         leaders: Arc::default(),
+        forwarded: Arc::default(),
     }
 }
 

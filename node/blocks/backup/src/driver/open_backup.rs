@@ -175,6 +175,7 @@ impl OpenBackup {
             return Err(SourceError::ChangesLost.into());
         }
 
+        self.writer.add_forwarded(cut.forwarded.iter().cloned());
         while self.positions.ends != cut.ends {
             match self.positions.add_split_log(cut) {
                 // Since the split, the scan of the parent leaves out the child's rows. So an
@@ -275,5 +276,6 @@ fn origin(store: &BackupStore, cut: &ClusterCut) -> BackupOrigin {
         is_continuous: true,
         has_secrets: store.is_encrypted(),
         max_partitions: Some(cut.max_partitions),
+        forwarded: cut.forwarded.clone(),
     }
 }

@@ -146,6 +146,7 @@ impl BackupSource for CountingCluster {
                 .into_iter()
                 .collect(),
             max_partitions: 128,
+            forwarded: [].into(),
             highest: 0,
         })
     }

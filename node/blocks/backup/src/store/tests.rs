@@ -26,6 +26,7 @@ fn origin(cluster: &str) -> BackupOrigin {
         version,
         is_continuous: true,
         has_secrets: false,
+        forwarded: [].into(),
         max_partitions: Some(128),
     }
 }

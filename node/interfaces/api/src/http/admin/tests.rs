@@ -28,6 +28,7 @@ fn the_bodies_of_a_backup_have_their_described_shapes() {
     assert_shape::<ClusterCutShape>(ClusterCut {
         forks: [(1, 5)].into(),
         max_partitions: 96,
+        forwarded: ["kafka".to_owned()].into(),
         cluster: "c".into(),
         cluster_name: "shop".into(),
         history: history(),
