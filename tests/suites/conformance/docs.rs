@@ -21,6 +21,10 @@ fn run(words: &[&str]) -> Output {
     set_home(&mut command, home.path());
     // The pub/sub page makes this directory.
     std::fs::create_dir(home.path().join("resources")).expect("make a folder");
+    // The page on forwarding has this Component.
+    let kafka = "kind: Component\nmetadata: {name: kafka}\nspec: {type: pubsub.kafka}";
+    std::fs::create_dir(home.path().join("kept")).expect("make a folder");
+    std::fs::write(home.path().join("kept/kafka.yaml"), kafka).expect("write a file");
     command
         .current_dir(home.path())
         .args(words)
@@ -315,8 +319,15 @@ fn variables_stand_for_flags() {
             .split(|c: char| !c.is_ascii_uppercase() && c != '_');
         for name in parts.filter_map(|word| word.strip_prefix("CALLBOARD_")) {
             let flag = format!("--{}", name.to_ascii_lowercase().replace('_', "-"));
-            let has_no_flag =
-                ["MTLS", "LOG", "OPERATOR_TOKEN", "BACKUP_KEY", "CA_FILE"].contains(&name);
+            let has_no_flag = [
+                "MTLS",
+                "LOG",
+                "OPERATOR_TOKEN",
+                "BACKUP_KEY",
+                "FORWARD_API_TOKEN",
+                "CA_FILE",
+            ]
+            .contains(&name);
             assert!(
                 has_no_flag || has_flag(&help, &flag),
                 "{}: CALLBOARD_{name} stands for nothing",

@@ -9,6 +9,7 @@ mod bindings;
 mod configuration;
 mod cycles;
 mod docs;
+mod forwarding;
 mod grpc;
 mod invoke;
 mod jobs;

@@ -189,13 +189,16 @@ impl GrpcApiInner {
     /// Returns the method at `path`, or `NotOffered` if the configuration disables it.
     fn resolve_method(&self, path: &str) -> CalledMethod {
         let called_method = CalledMethod::from_path(path);
-        let CalledMethod::Dapr(rpc) = &called_method else {
+        if !matches!(
+            called_method,
+            CalledMethod::Dapr(_) | CalledMethod::Unsupported(_)
+        ) {
             return called_method;
-        };
+        }
 
         if self
             .admission
-            .offers(ApiProtocol::Grpc, rpc.as_dyn().class())
+            .offers(ApiProtocol::Grpc, called_method.class())
         {
             called_method
         } else {

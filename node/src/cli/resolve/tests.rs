@@ -35,6 +35,27 @@ fn errors(pairs: &[(&'static str, &str)]) -> Vec<String> {
 }
 
 #[test]
+fn forwarding_needs_names_and_both_ports_of_a_daprd_on_loopback() {
+    let to = ("forward-to", "localhost:3600");
+    let grpc = ("forward-grpc-port", "50011");
+    let apps = ("forward-apps", "billing,stock.prod");
+    let daprd = launch(&[to, grpc, apps]).config.forwarding.unwrap();
+    assert_eq!(daprd.grpc.to_string(), "127.0.0.1:50011");
+    assert_eq!(daprd.apps, ["billing.default", "stock.prod"]);
+
+    for (flags, part) in [
+        (&[grpc, apps][..], "--forward-to"),
+        (&[to, apps], "--forward-grpc-port"),
+        (&[to, grpc], "--forward-components"),
+        (&[("forward-to", "10.0.0.1:3600"), grpc, apps], "loopback"),
+        (&[to, grpc, ("forward-apps", "app")], "own app"),
+        (&[to, grpc, ("forward-apps", "a/b")], "letters"),
+    ] {
+        assert!(errors(flags)[0].contains(part), "{flags:?}");
+    }
+}
+
+#[test]
 fn without_flags_a_node_uses_the_loopback_address_and_preferred_ports() {
     let launch = launch(&[]);
     let config = &launch.config;

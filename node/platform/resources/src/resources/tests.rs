@@ -494,6 +494,32 @@ fn each_state_store_is_the_built_in_one_except_a_second_one_for_actors() {
 }
 
 #[test]
+fn a_forwarded_component_needs_its_file_and_is_not_built_in() {
+    let forwarded = ["db".to_owned()];
+    let read = |name: &str, kind: &str| {
+        let text = format!("kind: Component\nmetadata: {{name: {name}}}\nspec: {{type: {kind}}}");
+        let files = ResourceFiles {
+            resources: vec![("a.yaml".into(), text)],
+            ..ResourceFiles::default()
+        };
+        let reader = ResourceReader {
+            forwarded: &forwarded,
+            ..READER
+        };
+        Resources::from_files(files, reader, &crate::read_text, None)
+    };
+
+    let (resources, _) = read("db", "state.redis").unwrap();
+    assert!(resources.stores.is_empty() && resources.forwarded.contains_key("db"));
+    let (resources, complaints) = read("db", "middleware.http.opa").unwrap();
+    assert!(resources.forwarded.is_empty() && complaints[0].fault().is_some());
+    assert!(matches!(
+        read("bd", "state.redis"),
+        Err(Error::WithoutEffect(_))
+    ));
+}
+
+#[test]
 fn there_is_a_default_store_if_no_file_defines_one_for_any_app() {
     let names = |resources: Resources| {
         resources
