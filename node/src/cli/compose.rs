@@ -72,6 +72,19 @@ fn build_override(
             None => check_other_service(service, notes),
         }
     }
+
+    // The daprd to which a sidecar forwards stays as it is.
+    let kept: Vec<_> = sidecars
+        .iter()
+        .filter_map(|sidecar| {
+            Some((
+                sidecar.host.name,
+                sidecar.config.forwarding.as_ref()?.http.port(),
+            ))
+        })
+        .collect();
+    sidecars
+        .retain(|sidecar| !kept.contains(&(sidecar.host.name, sidecar.config.ports.http.number)));
     ensure!(
         !sidecars.is_empty(),
         "no service runs daprd in a way that can be carried over: name all files of the project \

@@ -486,8 +486,9 @@ impl Resources {
         let mut policies = Vec::new();
         for (path, document) in others {
             let key = document.key();
-            let remote_name = same_server::is_remote(&document, &secrets, reader.env)
-                .then(|| document.metadata.name.clone());
+            let is_remote = !forwarded::is_forwarded(&document, reader)
+                && same_server::is_remote(&document, &secrets, reader.env);
+            let remote_name = is_remote.then(|| document.metadata.name.clone());
             let result = self.add_document(document, reader, &secrets, &mut policies, previous);
             if result.is_ok() {
                 self.remote_components.extend(remote_name);
