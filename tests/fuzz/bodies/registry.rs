@@ -7,7 +7,9 @@ use bytes::Bytes;
 use callboard_registry_core::contract::derive;
 use callboard_registry_core::kie::poll::plan_poll;
 use callboard_registry_core::memory::MemoryRegistry;
-use callboard_registry_core::nacos::{NacosLogin, NacosMessage, NacosRequest, NacosSubject};
+use callboard_registry_core::nacos::{
+    NacosEndpoint, NacosLogin, NacosMessage, NacosRequest, NacosSubject,
+};
 use callboard_registry_core::v4::callable::find_callable;
 use callboard_registry_core::v4::leases::LeaseTable;
 use callboard_registry_core::v4::watch::{frames_for_changes, initial_frames};
@@ -172,8 +174,19 @@ fn check_requests(mut registry: MemoryRegistry, token: Option<&HeaderValue>, dat
         let Some(request) = request_of(text, token, number) else {
             continue;
         };
+        let nacos_call = NacosEndpoint::find(&request)
+            .and_then(|endpoint| endpoint.read(&request, &WorkBudget::default()).ok());
+        let request = nacos_call
+            .iter()
+            .fold(request, |request, call| call.request(&request));
+
         let poll = plan_poll(&request, &registry.store);
-        let (response, changes) = registry.run(&request);
+        let (mut response, changes) = registry.run(&request);
+        if let Some(call) = nacos_call
+            && response.status.is_success()
+        {
+            response = call.response(response.body, Default::default());
+        }
         check_answer(&request, &response);
         check_watchers(&registry, &changes);
         if let Some(poll) = poll {
@@ -203,8 +216,9 @@ fn check_answer(request: &RegistryRequest, response: &HandlerResponse) {
         &*path,
         ["v1", "syncer", "health"] | ["v1", _, "kie", "revision", _]
     );
+    let is_unsupported = path.first() == Some(&"nacos") && response.status == 501;
     assert!(
-        response.status.as_u16() < 500 || is_absent,
+        response.status.as_u16() < 500 || is_absent || is_unsupported,
         "{:?}: {response:?}",
         request.path
     );

@@ -174,3 +174,65 @@ async fn a_session_gets_changes_until_its_instance_or_its_right_is_gone() {
         "the old token hears of no change"
     );
 }
+
+#[tokio::test]
+async fn a_client_with_only_http_and_a_password_gets_changes_until_the_password_changes() {
+    let port = free_port();
+    let setup = Setup::new("registry")
+        .arg(format!("--nacos-port={port}"))
+        .arg("--registry-accounts")
+        .env("CALLBOARD_REGISTRY_ROOT_PASSWORD", PASSWORD);
+    let _node = setup.ready().await;
+    let http = |method, path: &str| request(([127, 0, 0, 1], port).into(), method, path);
+    let as_root = |method, path: &str| {
+        http(
+            method,
+            &format!("/nacos/v1/{path}&username=root&password={PASSWORD}"),
+        )
+    };
+    eventually(TIMEOUT, "the registry is ready", async || {
+        let response = http("GET", "/nacos/v1/console/health/readiness")
+            .send()
+            .await;
+        (response.text() == "OK").then_some(())
+    })
+    .await;
+
+    let listen = |millis| {
+        as_root("POST", "cs/configs/listener?Listening-Configs=k%02g%02%01")
+            .header("Long-Pulling-Timeout", millis)
+            .send()
+    };
+    let (woken, _) = tokio::join!(listen("120000"), async {
+        assert_eq!(listen("600").await.expect(200).text(), "");
+        as_root("POST", "cs/configs?dataId=k&group=g&content=1&type=json")
+            .send()
+            .await
+            .expect(200)
+    });
+    assert_eq!(woken.text(), "k%02g%01");
+    let config = "cs/configs?dataId=k&group=g";
+    assert_eq!(
+        as_root("GET", config).send().await.header("config-type"),
+        Some("json")
+    );
+
+    let instance = "ns/instance?serviceName=stock&ip=127.0.0.1&port=1&ephemeral=false";
+    as_root("POST", instance).send().await.expect(200);
+    eventually(TIMEOUT * 2, "the instance fails its check", async || {
+        (as_root("GET", instance).send().await.json()["healthy"] == false).then_some(())
+    })
+    .await;
+
+    let login = as_root("POST", "auth/login?").send().await.json();
+    http("POST", &format!("/v4/accounts/{ROOT}/password"))
+        .header(
+            "x-auth-token",
+            login["accessToken"].as_str().expect("a token"),
+        )
+        .json(&json!({"currentPassword": PASSWORD, "password": "Other_pwd_2026"}))
+        .send()
+        .await
+        .expect(200);
+    as_root("GET", config).send().await.expect(403);
+}

@@ -704,7 +704,7 @@ pub static FLAGS: &[FlagSpec] = &[
         Switch,
         Registry,
         "",
-        "Ask registered instances for their contracts, and check those with the health mode pull \
+        "Ask registered instances for their contracts, and check those that send no heartbeats \
          [default: true]",
     ),
     FlagSpec::new(

@@ -11,14 +11,19 @@ use crate::tenant::Tenant;
 pub const ENVIRONMENTS: [&str; 5] = ["", "development", "testing", "acceptance", "production"];
 /// `registerBy` of a service whose apps have a node or another sidecar.
 pub const SIDECAR: &str = "SIDECAR";
+/// `registerBy` of a service that was created by hand, and not by one of its instances.
+pub const PLATFORM: &str = "PLATFORM";
 /// `framework` of a service whose apps have a node.
 pub const CALLBOARD: &str = "callboard";
 /// `framework` of a service that a client of Nacos has created.
 pub const NACOS_FRAMEWORK: &str = "nacos";
 /// The prefix of instance properties that nodes set. They are not metadata of the app.
 pub const RESERVED_PROPERTY_PREFIX: &str = "callboard.";
-/// The instance property that names the Nacos connection that last registered it.
+/// The instance property that names the Nacos connection that last registered it. Nacos instances
+/// without a connection have a fixed value.
 pub const CONNECTION: &str = "callboard.connection";
+/// The value of [`CONNECTION`] for a persistent Nacos instance.
+pub const PERSISTENT: &str = "persistent";
 
 // Declares structs whose fields are public, optional, in camel case, and omitted when empty.
 macro_rules! model {
@@ -130,6 +135,12 @@ impl MicroService {
             .is_some_and(|framework| framework.name == NACOS_FRAMEWORK)
     }
 
+    /// Whether a client of Nacos has created this service explicitly, so that it stays without
+    /// instances.
+    pub fn is_defined_in_nacos(&self) -> bool {
+        self.is_from_nacos() && self.register_by == PLATFORM
+    }
+
     /// Whether only apps with nodes of this cluster provide this service.
     pub fn is_provided_by_nodes(&self) -> bool {
         self.register_by == SIDECAR
@@ -137,6 +148,15 @@ impl MicroService {
                 .framework
                 .as_ref()
                 .is_some_and(|framework| framework.name == CALLBOARD)
+    }
+}
+
+impl MicroServiceInstance {
+    /// Whether this is a persistent instance of Nacos, which stays until it is deregistered.
+    pub fn is_persistent(&self) -> bool {
+        self.properties
+            .get(CONNECTION)
+            .is_some_and(|connection| connection == PERSISTENT)
     }
 }
 

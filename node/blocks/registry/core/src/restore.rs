@@ -21,7 +21,7 @@ use crate::call::{Call, Route, RunsAt};
 use crate::draft::{Draft, read};
 use crate::keys::{RegistryTable, RowKey, decode_parts, revision_floor_key};
 use crate::kie::edit::count_restored;
-use crate::model::{CONNECTION, MicroService, MicroServiceInstance};
+use crate::model::{CONNECTION, MicroService, MicroServiceInstance, PERSISTENT};
 use crate::request::{RegistryRequest, Verb};
 use crate::response::{Failure, Handled, HandlerResponse};
 use crate::restore_mark::{MarkChange, OpenRestore, RestoreMark, RestorePhase, RestoreRefusal};
@@ -267,12 +267,13 @@ fn put_row(
     if is_in(RegistryTable::ConfigurationChange) {
         return count_restored(call, part(0), draft);
     }
-    // Skip Nacos instances: their connection has ended, or has since registered them in a different
-    // state.
+    // Skip ephemeral Nacos instances: their client has ended, or has since registered them in a
+    // different state.
     if is_in(RegistryTable::Instance)
         && read::<MicroServiceInstance>(&value)?
             .properties
-            .contains_key(CONNECTION)
+            .get(CONNECTION)
+            .is_some_and(|connection| connection != PERSISTENT)
     {
         return Ok(());
     }

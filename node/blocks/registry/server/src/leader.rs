@@ -1,5 +1,5 @@
 //! The duties of the leader of the registry's group: it keeps the leases of instances, counts
-//! failed logins, checks the health of instances in pull mode (which send no heartbeats), and
+//! failed logins, checks the health of instances that send no heartbeats, and
 //! removes expired instances and service versions that have no instances.
 //!
 //! Leases and failed logins are in memory only. A leader that is new, was paused or had no quorum
@@ -13,6 +13,7 @@ use callboard_base::clock;
 use callboard_machine::registry::{RegistryCommand, RegistryResponse};
 use callboard_raft::RegistryReplica;
 use callboard_registry_core::accounts::guard::LoginGuard;
+use callboard_registry_core::nacos::record_health;
 use callboard_registry_core::v4::idle_versions::IdleVersions;
 use callboard_registry_core::v4::instances::remove_expired;
 use callboard_registry_core::v4::leases::LeaseTable;
@@ -38,6 +39,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 /// The interval between two rounds of health checks. An instance in pull mode expires after 120
 /// seconds without a passed check, so it may fail several rounds.
 const PROBE_INTERVAL: Duration = Duration::from_secs(20);
+/// The interval between two rounds of health checks of the persistent instances of Nacos.
+const PERSISTENT_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of concurrent health checks.
 const MAX_PROBES: usize = 64;
 /// How long the node may be paused or without a quorum before heartbeats count as lost.
@@ -102,7 +105,8 @@ impl RegistryLeader {
             _ = leading.wait_for(|leading| !leading) => {}
             () = self.maintain_leases(replica) => {}
             () = self.remove_idle_versions(replica) => {}
-            () = self.probe_instances(), if self.context.calls_instances => {}
+            () = self.probe_pulled(), if self.context.calls_instances => {}
+            () = self.probe_persistent(replica), if self.context.calls_instances => {}
         }
         *self.duties.lock() = None;
     }
@@ -170,17 +174,54 @@ impl RegistryLeader {
     }
 
     /// Checks the instances with the health mode `pull`. It never returns.
-    async fn probe_instances(&self) {
+    async fn probe_pulled(&self) {
+        self.probe_in_rounds(PROBE_INTERVAL, LeaseTable::pulled, |key| self.probe(key))
+            .await;
+    }
+
+    /// Checks the persistent instances of Nacos, and records their health. It never returns.
+    ///
+    /// They have rounds of their own, because dead ones accumulate. Their timeouts must not delay
+    /// the checks that renew leases.
+    async fn probe_persistent(&self, replica: &RegistryReplica) {
+        let check = |key: Bytes| async move {
+            let probe = InstanceProbe::for_row(&self.rows.read(), &key);
+            let Some(probe) = probe else { return };
+
+            // One failed connection does not make an instance unhealthy.
+            let has_passed = is_healthy(&probe).await || is_healthy(&probe).await;
+            let recording = self.commit(replica, "persistent instances", |draft| {
+                record_health(&key, has_passed, draft)
+            });
+            if recording.await {
+                tracing::info!(
+                    ?probe,
+                    has_passed,
+                    "the health of a persistent instance has changed"
+                );
+            }
+        };
+        self.probe_in_rounds(PERSISTENT_PROBE_INTERVAL, LeaseTable::persistent, check)
+            .await;
+    }
+
+    /// Calls `check` with each of the row keys that `select` returns, round after round.
+    async fn probe_in_rounds<F: Future<Output = ()>>(
+        &self,
+        interval: Duration,
+        select: fn(&LeaseTable) -> Vec<Bytes>,
+        check: impl Fn(Bytes) -> F,
+    ) {
         loop {
-            tokio::time::sleep(PROBE_INTERVAL).await;
+            tokio::time::sleep(interval).await;
             let instance_keys = self
                 .duties
                 .lock()
                 .as_ref()
-                .map(|duties| duties.leases.pulled())
+                .map(|duties| select(&duties.leases))
                 .unwrap_or_default();
             stream::iter(instance_keys)
-                .for_each_concurrent(MAX_PROBES, |key| self.probe(key))
+                .for_each_concurrent(MAX_PROBES, &check)
                 .await;
         }
     }

@@ -9,7 +9,7 @@
 //!   admin          the handlers of the cluster API
 //!   metrics        counts services, instances and contracts
 //!   restore_watch  lists a restore that has not ended as a problem
-//!   nacos          connections of clients of Nacos
+//!   nacos          connections and HTTP requests of clients of Nacos
 //!   sockets        websockets: clients watch instances, or prove that one is alive
 //!   presence       keeps instances of this node in the registry
 //!   names          claims names for this node's app, and lists those that are refused
@@ -72,7 +72,7 @@
 //! A **client of Nacos** has a session at one node (`nacos`). Each of its messages becomes such a
 //! request (`node/blocks/registry/core/src/nacos/operation.rs`). That node renews the leases of its
 //! instances. If a session cannot continue, the node ends its stream, and the client registers
-//! again.
+//! again. Requests of its HTTP API are translated in the same way, but have no session.
 //!
 //! **Apps and services** call each other through `node/blocks/invoke/src`.
 //! `node/src/boot/registered.rs` registers the app of a node.

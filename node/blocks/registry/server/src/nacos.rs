@@ -6,6 +6,7 @@
 //! the stream does.
 //!
 //! ```text
+//!   http_api  the HTTP API, whose clients have no session
 //!   grpc      the two methods
 //!   calls     handles the requests of a connection
 //!   stream    pushes changes, and notices that a client is gone
@@ -21,10 +22,12 @@
 mod calls;
 pub mod envelope;
 mod grpc;
+mod http_api;
 mod session;
 mod sessions;
 mod stream;
 
 pub use calls::NacosConnection;
+pub use http_api::NacosHttpApi;
 pub use session::SessionParts;
 pub use sessions::NacosSessions;

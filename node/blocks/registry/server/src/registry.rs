@@ -12,6 +12,7 @@ use callboard_registry_core::accounts::root_password::{
     RootPasswordError, reset_request, reset_result,
 };
 use callboard_registry_core::draft::LargeRow;
+use callboard_registry_core::nacos::NacosEndpoint;
 use callboard_registry_core::names::is_app_with_namespace;
 use callboard_registry_core::v4::callable::{
     CallableService, ServiceName, callable_revision, find_callable,
@@ -20,6 +21,7 @@ use callboard_registry_core::v4::sidecar::RegisteredStatus;
 use callboard_registry_core::{
     Draft, HandlerResponse, RegistryRequest, RegistrySettings, RowStore, Tenant,
 };
+use futures_util::FutureExt;
 use http::{HeaderMap, Request, Response};
 use parking_lot::RwLockReadGuard;
 use prometheus::proto::MetricFamily;
@@ -35,7 +37,7 @@ use crate::leader::RegistryLeader;
 use crate::leader_client::LeaderClient;
 use crate::learner::{ContractLearner, DescribedApp};
 use crate::metrics::table_sizes;
-use crate::nacos::{NacosConnection, NacosSessions, SessionParts};
+use crate::nacos::{NacosConnection, NacosHttpApi, NacosSessions, SessionParts};
 use crate::names::NameKeeper;
 use crate::peers::RegistryPeerService;
 use crate::polls::LongPolls;
@@ -57,6 +59,7 @@ pub struct ServiceRegistry {
     router: Arc<RequestRouter>,
     sockets: Arc<SocketServer>,
     nacos: Arc<NacosSessions>,
+    nacos_http: NacosHttpApi,
     names: Arc<NameKeeper>,
     peers: RegistryPeerService,
 }
@@ -124,7 +127,7 @@ impl ServiceRegistry {
         ));
 
         let subscribers = NacosSubscribers::new();
-        let nacos = NacosSessions::new(SessionParts {
+        let nacos_parts = Arc::new(SessionParts {
             context: context.clone(),
             rows: rows.clone(),
             router: router.clone(),
@@ -149,7 +152,8 @@ impl ServiceRegistry {
             rows,
             router,
             sockets,
-            nacos,
+            nacos: NacosSessions::new(nacos_parts.clone()),
+            nacos_http: NacosHttpApi::new(nacos_parts),
             names,
             peers,
         };
@@ -207,6 +211,11 @@ impl ServiceRegistry {
     /// Handles a request of a client. Apart from a long poll, this takes a few seconds at most,
     /// even if the registry has no leader.
     pub async fn handle_request(&self, request: RegistryRequest) -> HandlerResponse {
+        if let Some(endpoint) = NacosEndpoint::find(&request) {
+            let result = self.nacos_http.handle(endpoint, request).boxed().await;
+            return result.unwrap_or_else(|refusal| endpoint.refusal(refusal));
+        }
+
         let response = self.router.dispatch(request).await;
         self.names.on_response(&response);
         response

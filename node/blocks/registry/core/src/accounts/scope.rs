@@ -95,10 +95,10 @@ impl AccessScope {
             }
             ["v3", "auth", "tokens"] | ["nacos", ..] => AccessScope::Open,
             [NACOS_CALL, "services", _] => service_scope(verb, ScopeReach::Listed),
-            [NACOS_CALL, "services", ..] if verb == Verb::Post => {
+            [NACOS_CALL, "services" | "instances" | "heartbeats", ..] if verb == Verb::Post => {
                 service_scope(verb, ScopeReach::Registration(nacos_targets))
             }
-            [NACOS_CALL, "services", ..] => {
+            [NACOS_CALL, "services" | "instances" | "definitions", ..] => {
                 service_scope(verb, ScopeReach::Services(nacos_targets))
             }
             ["v1", _, "gov", ..] => whole_resource("governance", verb),

@@ -24,6 +24,9 @@ use crate::response::{Failure, Handled, HandlerResponse};
 use crate::tenant::Tenant;
 
 const ENABLED: &str = "enabled";
+/// The options of gray and encrypted publications.
+pub(super) const UNSUPPORTED_OPTIONS: [&str; 4] =
+    ["betaIps", "tag", "grayName", "encryptedDataKey"];
 
 /// A configuration that a client listens to, with the digest of its copy.
 #[derive(Default, Serialize, Deserialize)]
@@ -33,8 +36,8 @@ pub(super) struct ListenedConfig {
     pub group: String,
     pub data_id: String,
     /// The MD5 digest of the client's copy, or empty if it has none.
-    #[serde(skip_serializing)]
-    md5: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub md5: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -60,6 +63,7 @@ pub(super) fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::json(&json!({
         "content": value.value, "contentType": value.value_type, "md5": content_md5(&value),
         "lastModified": value.update_time.saturating_mul(1_000),
+        "beta": false, "encryptedDataKey": "",
     })))
 }
 
@@ -80,6 +84,9 @@ pub(super) fn compare(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
     let mut changed = body.config_listen_contexts;
     changed.retain(|config| digests.get(&id(config)).map_or("", String::as_str) != config.md5);
+    for config in &mut changed {
+        config.md5.clear();
+    }
     Ok(HandlerResponse::json(&json!({ "changedConfigs": changed })))
 }
 
@@ -95,7 +102,7 @@ pub(super) fn publish(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
     // Ignoring these options would give all clients what is meant for a few, or a text that they
     // cannot decrypt.
-    if let Some(name) = ["betaIps", "tag", "grayName", "encryptedDataKey"]
+    if let Some(name) = UNSUPPORTED_OPTIONS
         .iter()
         .find(|name| option(name).is_some())
     {

@@ -11,7 +11,9 @@ use serde_json::Value;
 use sha1::{Digest, Sha1};
 
 use crate::error::RegistryError;
-use crate::model::{CONNECTION, HealthCheck, MicroServiceInstance, RESERVED_PROPERTY_PREFIX};
+use crate::model::{
+    CONNECTION, HealthCheck, MicroServiceInstance, PERSISTENT, RESERVED_PROPERTY_PREFIX,
+};
 use crate::v4::callable::endpoint_url;
 use crate::v4::validate;
 
@@ -22,6 +24,10 @@ const DEFAULT_CLUSTER: &str = "DEFAULT";
 /// there.
 const MAX_METADATA: usize = 32 << 10;
 const MAX_WEIGHT: f64 = 10_000.0;
+/// The value of [`CONNECTION`] for an instance that sends heartbeats over HTTP.
+pub const WITH_HEARTBEATS: &str = "heartbeats";
+/// The interval of those heartbeats.
+pub const HEARTBEAT_MILLIS: u32 = 5_000;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -32,10 +38,46 @@ pub struct NacosInstance {
     port: u16,
     weight: f64,
     pub healthy: bool,
-    enabled: bool,
-    ephemeral: bool,
+    pub enabled: bool,
+    pub ephemeral: bool,
     pub cluster_name: String,
     /// The metadata. Some clients send numbers and booleans as well as strings.
+    metadata: BTreeMap<String, Value>,
+    #[serde(flatten, skip_deserializing)]
+    preserved: PreservedSettings,
+}
+
+/// The fields that Nacos derives from the metadata `preserved.*`. Times are in milliseconds.
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct PreservedSettings {
+    instance_heart_beat_interval: u32,
+    instance_heart_beat_time_out: u32,
+    ip_delete_timeout: u32,
+    instance_id_generator: &'static str,
+}
+
+impl PreservedSettings {
+    fn from_metadata(metadata: &BTreeMap<String, String>) -> Self {
+        let millis = |name: &str, default| {
+            let value = metadata.get(name).and_then(|text| text.parse().ok());
+            value.unwrap_or(default)
+        };
+        Self {
+            instance_heart_beat_interval: millis("preserved.heart.beat.interval", HEARTBEAT_MILLIS),
+            instance_heart_beat_time_out: millis("preserved.heart.beat.timeout", 15_000),
+            ip_delete_timeout: millis("preserved.ip.delete.timeout", 30_000),
+            instance_id_generator: "simple",
+        }
+    }
+}
+
+/// A change of an instance. Its metadata are added to those of the instance, as in Nacos 2.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct NacosInstanceUpdate {
+    weight: Option<f64>,
+    pub enabled: Option<bool>,
     metadata: BTreeMap<String, Value>,
 }
 
@@ -52,6 +94,7 @@ impl Default for NacosInstance {
             ephemeral: true,
             cluster_name: String::new(),
             metadata: BTreeMap::new(),
+            preserved: PreservedSettings::default(),
         }
     }
 }
@@ -62,9 +105,9 @@ impl NacosInstance {
     /// The id is derived from the address, so a client that reconnects takes over its row, and
     /// subscribers see no gap.
     pub fn into_row(self, connection: &str) -> Result<MicroServiceInstance, RegistryError> {
-        if !self.ephemeral {
+        if !self.ephemeral && connection != PERSISTENT {
             return Err(RegistryError::invalid(
-                "persistent instances are not supported: set ephemeral to true",
+                "a persistent instance needs a PersistentInstanceRequest, or the HTTP API",
             ));
         }
         if !(0.0..=MAX_WEIGHT).contains(&self.weight) {
@@ -74,62 +117,31 @@ impl NacosInstance {
         }
         validate::charset("clusterName", &self.cluster_name, "_-.", 64)?;
 
-        let cluster = if self.cluster_name.is_empty() {
-            DEFAULT_CLUSTER
-        } else {
-            &self.cluster_name
-        };
-        let text = |value: &Value| {
-            value
-                .as_str()
-                .map_or_else(|| value.to_string(), str::to_owned)
-        };
-        let mut properties: BTreeMap<_, _> = self
-            .metadata
-            .iter()
-            .map(|(name, value)| (name.clone(), text(value)))
-            .collect();
-        let metadata_bytes: usize = properties
-            .iter()
-            .map(|(name, value)| name.len() + value.len())
-            .sum();
-        if metadata_bytes > MAX_METADATA {
-            return Err(RegistryError::invalid(format!(
-                "the metadata of an instance has {MAX_METADATA} bytes at most"
-            )));
-        }
-
+        let mut properties = metadata_to_properties(&self.metadata)?;
         let endpoint = self.endpoint(&properties)?;
         let reserved = [
             (CONNECTION, connection),
-            (CLUSTER, cluster),
+            (CLUSTER, self.cluster()),
             (WEIGHT, &self.weight.to_string()),
         ];
         properties.extend(reserved.map(|(name, value)| (name.to_owned(), value.to_owned())));
 
         Ok(MicroServiceInstance {
-            instance_id: hex::encode(Sha1::digest(format!("{}#{}#{cluster}", self.ip, self.port))),
+            instance_id: self.row_id(),
             endpoints: vec![endpoint],
             status: self.status().to_owned(),
             host_name: self.ip,
+            health_check: Some(health_check(connection, &properties)),
             properties,
-            // The lease is `interval * (times + 1)`, 40 seconds. The Python client takes up to 30
-            // to register at its next node.
-            health_check: Some(HealthCheck {
-                mode: "push".to_owned(),
-                interval: 10,
-                times: 3,
-                ..Default::default()
-            }),
             ..MicroServiceInstance::default()
         })
     }
 
     /// Converts a row of `service`, which has the form `group@@name`.
     ///
-    /// Returns `None` if the instance is disabled, or is a ServiceComb instance without an HTTP
-    /// endpoint.
+    /// Returns `None` for a ServiceComb instance without an HTTP endpoint.
     pub fn from_row(row: MicroServiceInstance, service: &str) -> Option<Self> {
+        let ephemeral = !row.is_persistent();
         let MicroServiceInstance {
             endpoints,
             host_name,
@@ -171,26 +183,47 @@ impl NacosInstance {
             .unwrap_or(1.0);
         properties.retain(|name, _| !name.starts_with(RESERVED_PROPERTY_PREFIX));
 
-        if status == "OUTOFSERVICE" {
-            return None;
-        }
+        let enabled = status != "OUTOFSERVICE";
         Some(Self {
             instance_id: format!("{ip}#{port}#{cluster_name}#{service}"),
             service_name: service.to_owned(),
             ip,
             port,
             weight,
-            healthy: status == "UP" || (status == "TESTING" && weight == 0.0),
+            enabled,
+            ephemeral,
+            preserved: PreservedSettings::from_metadata(&properties),
+            // The row of a disabled instance does not record its health.
+            healthy: !enabled || status == "UP" || (status == "TESTING" && weight == 0.0),
             cluster_name,
             metadata: properties
                 .into_iter()
                 .map(|(name, value)| (name, value.into()))
                 .collect(),
-            ..Self::default()
         })
     }
 
-    fn status(&self) -> &'static str {
+    pub fn updated(mut self, update: NacosInstanceUpdate) -> Self {
+        self.weight = update.weight.unwrap_or(self.weight);
+        self.enabled = update.enabled.unwrap_or(self.enabled);
+        self.metadata.extend(update.metadata);
+        self
+    }
+
+    pub fn row_id(&self) -> String {
+        let address = format!("{}#{}#{}", self.ip, self.port, self.cluster());
+        hex::encode(Sha1::digest(address))
+    }
+
+    fn cluster(&self) -> &str {
+        if self.cluster_name.is_empty() {
+            DEFAULT_CLUSTER
+        } else {
+            &self.cluster_name
+        }
+    }
+
+    pub fn status(&self) -> &'static str {
         match (self.enabled, self.healthy) {
             (false, _) => "OUTOFSERVICE",
             (true, false) => "DOWN",
@@ -227,6 +260,51 @@ impl NacosInstance {
             self.port,
             if is_secure { "?sslEnabled=true" } else { "" }
         ))
+    }
+}
+
+/// Converts the metadata of an instance or a service, and checks their size.
+pub fn metadata_to_properties(
+    metadata: &BTreeMap<String, Value>,
+) -> Result<BTreeMap<String, String>, RegistryError> {
+    let properties: BTreeMap<_, _> = metadata
+        .iter()
+        .map(|(name, value)| (name.clone(), value_to_text(value)))
+        .collect();
+
+    let bytes: usize = properties
+        .iter()
+        .map(|(name, value)| name.len() + value.len())
+        .sum();
+    if bytes > MAX_METADATA {
+        return Err(RegistryError::invalid(format!(
+            "metadata have {MAX_METADATA} bytes at most"
+        )));
+    }
+    Ok(properties)
+}
+
+pub fn value_to_text(value: &Value) -> String {
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// Chooses the lease of an ephemeral instance, which lasts `interval * (times + 1)` seconds.
+fn health_check(connection: &str, metadata: &BTreeMap<String, String>) -> HealthCheck {
+    let (interval, times) = if connection == WITH_HEARTBEATS {
+        let timeout = PreservedSettings::from_metadata(metadata).instance_heart_beat_time_out;
+        (HEARTBEAT_MILLIS / 1_000, timeout.div_ceil(HEARTBEAT_MILLIS))
+    } else {
+        // The Python client takes up to 30 seconds to register at its next node.
+        (10, 3)
+    };
+
+    HealthCheck {
+        mode: "push".to_owned(),
+        interval: interval.into(),
+        times: times.into(),
+        ..HealthCheck::default()
     }
 }
 

@@ -1,8 +1,12 @@
 //! Parses and builds the messages of the Nacos gRPC protocol. Each has the name of its Java class,
 //! and a JSON object.
+//!
+//! A message has every field of its class, because some clients drop one that lacks a field. As in
+//! Nacos, only fields that would be `null` are left out.
 
 use bytes::Bytes;
 use callboard_util::work::{OverBudget, WorkBudget};
+use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -11,12 +15,13 @@ use super::name::NacosName;
 use super::operation::NacosOperation;
 use super::subjects::NacosInterest;
 use crate::error::RegistryError;
+use crate::request::Verb;
 use crate::response::HandlerResponse;
 use crate::v4::validate;
 use crate::{document, json};
 
 /// How many configurations one message may name. The Java client opens another connection for more.
-const MAX_LISTENED: usize = 3_000;
+pub(super) const MAX_LISTENED: usize = 3_000;
 
 /// The kind of the response to each request.
 const RESPONSES: [(&str, &str); 12] = [
@@ -127,6 +132,12 @@ impl NacosMessage {
             ("InstanceRequest", "registerInstance")
             | ("BatchInstanceRequest", "batchRegisterInstance") => Run(Register, service()?),
             ("InstanceRequest", "deregisterInstance") => Run(Deregister, service()?),
+            ("PersistentInstanceRequest", "registerInstance") => {
+                Run(NacosOperation::Instance(Verb::Post), service()?)
+            }
+            ("PersistentInstanceRequest", "deregisterInstance") => {
+                Run(NacosOperation::Instance(Verb::Delete), service()?)
+            }
             ("ServiceQueryRequest", _) => Run(
                 Find {
                     clusters,
@@ -161,15 +172,7 @@ impl NacosMessage {
                     names.into_iter().map(NacosInterest::Config).collect(),
                 )
             }
-            (kind, _) => {
-                let message = format!(
-                    "Callboard does not support this {kind:.64}: see `callboard help nacos`"
-                );
-                return Err(NacosRefusal {
-                    code: NacosRefusal::NO_HANDLER,
-                    message,
-                });
-            }
+            (kind, _) => return Err(NacosRefusal::unsupported(&format!("this {kind:.64}"))),
         })
     }
 
@@ -189,11 +192,21 @@ impl NacosMessage {
             Some(_) | None => "ErrorResponse",
         };
 
-        match result {
-            Ok(fields) => Self::new(
+        // A failure also has the fields that cannot be `null` in Java.
+        let fields: &[u8] = match (kind, &result) {
+            ("BatchInstanceResponse", Ok(_)) => br#"{"type":"batchRegisterInstance"}"#,
+            (_, Ok(fields)) => fields,
+            ("ConfigQueryResponse", Err(_)) => br#"{"lastModified":0,"beta":false}"#,
+            ("ConfigChangeBatchListenResponse", Err(_)) => br#"{"changedConfigs":[]}"#,
+            ("ServiceListResponse", Err(_)) => br#"{"count":0,"serviceNames":[]}"#,
+            (_, Err(_)) => b"{}",
+        };
+
+        match &result {
+            Ok(_) => Self::new(
                 kind,
                 &json!({ "resultCode": 200, "errorCode": 0, "success": true }),
-                &fields,
+                fields,
             ),
             Err(NacosRefusal { code, message }) => Self::new(
                 kind,
@@ -203,34 +216,31 @@ impl NacosMessage {
                     "success": false,
                     "message": message,
                 }),
-                b"{}",
+                fields,
             ),
         }
     }
 
-    /// Builds the message that notifies a client that its connection is set up, and that the node
-    /// has none of the optional abilities.
+    /// Builds the message that notifies a client that its connection is set up, and which of the
+    /// optional abilities the node has.
     pub fn setup_ack() -> Self {
         let abilities = json!({
-            "supportPersistentInstanceByGrpc": false,
+            "supportPersistentInstanceByGrpc": true,
             "fuzzyWatch": false,
             "lock": false,
             "mcp": false,
         });
-        Self::new(
+        Self::push(
             "SetupAckRequest",
-            &json!({ "requestId": "0", "abilityTable": abilities }),
+            "internal",
+            json!({ "abilityTable": abilities }),
             b"{}",
         )
     }
 
     /// Builds a liveness probe for an unresponsive client.
     pub fn client_detection() -> Self {
-        Self::new(
-            "ClientDetectionRequest",
-            &json!({ "requestId": "0" }),
-            b"{}",
-        )
+        Self::push("ClientDetectionRequest", "internal", json!({}), b"{}")
     }
 
     /// Builds the push of a service's instances to a subscriber. `fields` is the result of
@@ -242,23 +252,29 @@ impl NacosMessage {
             name,
         } = name;
         let head = json!({
-            "requestId": "0",
             "namespace": namespace,
             "groupName": group,
             "serviceName": name,
         });
-        Self::new("NotifySubscriberRequest", &head, fields)
+        Self::push("NotifySubscriberRequest", "naming", head, fields)
     }
 
     /// Builds the push that makes a listener read a configuration again.
     pub fn config_changed(name: &NacosName) -> Self {
         let head = json!({
-            "requestId": "0",
             "tenant": name.namespace,
             "group": name.group,
             "dataId": name.name,
         });
-        Self::new("ConfigChangeNotifyRequest", &head, b"{}")
+        Self::push("ConfigChangeNotifyRequest", "config", head, b"{}")
+    }
+
+    /// Builds a request of the node, adding the fields of the class `Request`.
+    fn push(kind: &str, module: &str, mut head: Value, tail: &[u8]) -> Self {
+        head["requestId"] = "0".into();
+        head["headers"] = json!({});
+        head["module"] = module.into();
+        Self::new(kind, &head, tail)
     }
 
     /// Builds a message with the fields of two objects. The second one can be large, so it is not
@@ -283,7 +299,9 @@ impl NacosMessage {
 
 /// Validates the names in a listen request. They must share a domain, because the permission is
 /// checked for only one.
-fn listened_names(configs: Vec<ListenedConfig>) -> Result<Vec<NacosName>, RegistryError> {
+pub(super) fn listened_names(
+    configs: Vec<ListenedConfig>,
+) -> Result<Vec<NacosName>, RegistryError> {
     let names = configs
         .into_iter()
         .map(|config| NacosName::new(config.tenant, config.group, config.data_id));
@@ -320,6 +338,21 @@ impl NacosRefusal {
         Self {
             code: Self::NO_SESSION,
             message: "the connection is not set up".to_owned(),
+        }
+    }
+
+    pub(super) fn unsupported(feature: &str) -> Self {
+        Self {
+            code: Self::NO_HANDLER,
+            message: format!("Callboard does not support {feature}: see `callboard help nacos`"),
+        }
+    }
+
+    pub(super) fn http_status(&self) -> StatusCode {
+        match self.code {
+            Self::NO_CONFIG => StatusCode::NOT_FOUND,
+            Self::NO_HANDLER => StatusCode::NOT_IMPLEMENTED,
+            code => StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
         }
     }
 

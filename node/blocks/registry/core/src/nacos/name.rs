@@ -73,6 +73,10 @@ pub fn operator_domain(domain: Option<&str>, project: Option<&str>) -> Option<St
     }
 }
 
+pub fn domain_to_namespace(domain: &str) -> &str {
+    if domain == DEFAULT { "public" } else { domain }
+}
+
 pub fn group_to_application(group: &str) -> &str {
     if group == DEFAULT_GROUP {
         DEFAULT

@@ -9,6 +9,9 @@ use serde_json::json;
 use super::name::NacosName;
 use crate::request::{NACOS_CALL, RegistryRequest, Verb};
 
+/// How long a gRPC client may use a list of instances without asking again, in milliseconds.
+const CACHE_MILLIS: u64 = 10_000;
+
 /// The credentials that came with a message.
 #[derive(Clone, Default)]
 pub struct NacosLogin {
@@ -25,6 +28,12 @@ pub enum NacosOperation {
     Register,
     /// Removes the instances that the connection has in a service.
     Deregister,
+    /// Registers, reads, changes or deregisters one instance, which is named by its address.
+    Instance(Verb),
+    /// Renews the lease of such an instance.
+    Heartbeat,
+    /// Creates, reads, changes or deletes a service itself.
+    Service(Verb),
     /// Lists the instances of a service.
     Find {
         /// The clusters to include, separated by commas. Empty means all.
@@ -65,12 +74,17 @@ impl NacosOperation {
             &name.name,
             connection,
         ];
+        let [instance, heartbeat, definition] = ["instances", "heartbeats", "definitions"]
+            .map(|root| [NACOS_CALL, root, name.application(), &name.name]);
         let config = [NACOS_CALL, "configs", &name.group, &name.name];
 
         // Operations that need fewer parts use a prefix of these paths (see `routes`).
         let (verb, path, query) = match self {
             Self::Register => (Verb::Post, &service[..], vec![]),
             Self::Deregister => (Verb::Delete, &service[..], vec![]),
+            Self::Instance(verb) => (*verb, &instance[..], vec![]),
+            Self::Heartbeat => (Verb::Post, &heartbeat[..], vec![]),
+            Self::Service(verb) => (*verb, &definition[..], vec![]),
             Self::Find {
                 clusters,
                 healthy_only,
@@ -116,34 +130,48 @@ impl NacosOperation {
     /// own.
     pub fn response_fields(&self, name: &NacosName, response: Bytes, now: Timestamp) -> Bytes {
         match self {
-            Self::Register | Self::Deregister => Bytes::from_static(b"{}"),
+            Self::Register | Self::Instance(Verb::Post) => r#"{"type":"registerInstance"}"#.into(),
+            Self::Deregister | Self::Instance(Verb::Delete) => {
+                r#"{"type":"deregisterInstance"}"#.into()
+            }
             Self::Find { clusters, .. } => {
-                let service_info = json!({
-                    "name": name.name,
-                    "groupName": name.group,
-                    "clusters": clusters,
-                    "lastRefTime": now.as_micros() / 1_000,
-                    "cacheMillis": 10_000,
-                    "checksum": "",
-                    "allIPs": false,
-                    "reachProtectionThreshold": false,
-                });
-                let service_info = service_info.to_string();
-
-                // Splice in the instance list without parsing it again.
-                [
-                    br#"{"serviceInfo":{"hosts":"#,
-                    &response[..],
-                    b",",
-                    &service_info.as_bytes()[1..],
-                    b"}",
-                ]
-                .concat()
-                .into()
+                let info = service_info(name, clusters, &response, CACHE_MILLIS, now);
+                [br#"{"serviceInfo":"#, &info[..], b"}"].concat().into()
             }
-            Self::List { .. } | Self::Get | Self::Publish | Self::Remove | Self::Compare => {
-                response
-            }
+            Self::Instance(_)
+            | Self::Heartbeat
+            | Self::Service(_)
+            | Self::List { .. }
+            | Self::Get
+            | Self::Publish
+            | Self::Remove
+            | Self::Compare => response,
         }
     }
+}
+
+/// Builds the JSON of the class `ServiceInfo`. `hosts` is a JSON list, which is not parsed again.
+pub(super) fn service_info(
+    name: &NacosName,
+    clusters: &str,
+    hosts: &[u8],
+    cache_millis: u64,
+    now: Timestamp,
+) -> Vec<u8> {
+    let fields = json!({
+        "name": name.name,
+        "groupName": name.group,
+        "clusters": clusters,
+        "lastRefTime": now.as_micros() / 1_000,
+        "cacheMillis": cache_millis,
+        "checksum": "",
+        // Nacos 3 has renamed this field.
+        "allIPs": false,
+        "allIps": false,
+        "reachProtectionThreshold": false,
+        "valid": true,
+    });
+    let fields = fields.to_string();
+
+    [br#"{"hosts":"#, hosts, b",", &fields.as_bytes()[1..]].concat()
 }

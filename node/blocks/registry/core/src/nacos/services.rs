@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use http::StatusCode;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -27,6 +28,8 @@ use crate::v4::{instances, services, validate};
 
 /// The version given to Nacos services, which have none of their own.
 const VERSION: &str = "1.0.0";
+/// The property that lets services of other applications find a service.
+pub const CROSS_APP: &str = "allowCrossApp";
 /// How many instances of one service a connection may have.
 const MAX_BATCH: usize = 1_000;
 /// The number of bytes that a substring search covers in one step of the budget.
@@ -60,38 +63,61 @@ pub fn register(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         .map(|instance| instance.into_row(call.parameter(3)));
     let rows = rows.collect::<Result<Vec<_>, _>>()?;
 
-    let mut service = new_service(call)?;
-    service.service_id = services::put_if_absent(call, service.clone(), draft)?;
-    let ids = BTreeSet::from_iter(instances::put_all(
-        call,
-        &service,
-        rows,
-        |_, _| true,
-        draft,
-    )?);
-    remove_connection_instances(call, &service.service_id, &ids, draft)?;
+    let (service_id, ids) = put_instances(call, rows, draft)?;
+    remove_connection_instances(call, &service_id, &ids, draft)?;
 
     let leases = ids
         .into_iter()
-        .map(|id| [call.tenant.domain.clone(), service.service_id.clone(), id]);
+        .map(|id| [call.tenant.domain.clone(), service_id.clone(), id]);
     Ok(HandlerResponse::json(&leases.collect::<Vec<LeaseName>>()))
 }
 
 /// `DELETE services/{application}/{name}/{connection}`. Responds as [`register`] does.
 pub fn deregister(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let name = VersionKey {
-        environment: "",
-        app_id: call.parameter(1),
-        name: call.parameter(2),
-        version: VERSION,
-    };
-    if let Some(service_id) = draft.peek(&call.tenant.service_name(name))? {
+    if let Some(service_id) = find_service_id(call, draft)? {
         remove_connection_instances(call, &service_id, &BTreeSet::new(), draft)?;
     }
     Ok(HandlerResponse::json_text("[]"))
 }
 
-fn new_service(call: &Call<'_>) -> Result<MicroService, RegistryError> {
+/// Adds or replaces instances of the service in the path, which is created if necessary. Returns
+/// the ids of the service and of the instances.
+pub fn put_instances(
+    call: &Call<'_>,
+    rows: Vec<MicroServiceInstance>,
+    draft: &mut Draft<'_>,
+) -> Result<(String, BTreeSet<String>), Failure> {
+    let mut service = new_service(call)?;
+    service.service_id = services::put_if_absent(call, service.clone(), draft)?;
+    let ids = instances::put_all(call, &service, rows, |_, _| true, draft)?;
+    Ok((service.service_id, BTreeSet::from_iter(ids)))
+}
+
+/// Returns the id of the service in the path, in the version that clients of Nacos create.
+pub fn find_service_id(call: &Call<'_>, draft: &Draft<'_>) -> Result<Option<String>, Failure> {
+    draft.peek(&call.tenant.service_name(VersionKey {
+        environment: "",
+        app_id: call.parameter(1),
+        name: call.parameter(2),
+        version: VERSION,
+    }))
+}
+
+/// Returns the service in the path as `group@@name`.
+pub fn grouped_name(call: &Call<'_>) -> String {
+    let group = application_to_group(call.parameter(1));
+    format!("{group}@@{}", call.parameter(2))
+}
+
+pub fn not_found(subject: &str) -> Failure {
+    let body = json!({ "detail": format!("no client of Nacos has registered this {subject}") });
+    Failure::Response(Box::new(HandlerResponse::json_with(
+        StatusCode::NOT_FOUND,
+        &body,
+    )))
+}
+
+pub fn new_service(call: &Call<'_>) -> Result<MicroService, RegistryError> {
     let name = call.parameter(2);
     if name.is_empty() || name.contains("@@") || !name.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(RegistryError::invalid(
@@ -109,7 +135,7 @@ fn new_service(call: &Call<'_>) -> Result<MicroService, RegistryError> {
             version: String::new(),
         }),
         // In Nacos, a client uses the services of all groups.
-        properties: [("allowCrossApp".to_owned(), "true".to_owned())].into(),
+        properties: [(CROSS_APP.to_owned(), "true".to_owned())].into(),
         ..MicroService::default()
     };
     if is_center(&call.tenant, &service) {
@@ -193,10 +219,10 @@ pub fn find(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             || clusters
                 .split(',')
                 .any(|cluster| cluster == instance.cluster_name);
-        is_in_cluster && (instance.healthy || includes_unhealthy)
+        is_in_cluster && instance.enabled && (instance.healthy || includes_unhealthy)
     };
 
-    let service = format!("{}@@{name}", application_to_group(application));
+    let service = grouped_name(call);
     let mut hosts = Vec::new();
     for service_id in draft.scan(&call.tenant.versions_of_name("", application, name))? {
         let rows = draft.scan(&call.tenant.instances(&service_id))?.into_iter();
@@ -209,16 +235,16 @@ pub fn find(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::json(&hosts))
 }
 
-/// `GET services/{application}?page=&size=`: the names of the services that have instances. The
-/// first page is 1.
+/// `GET services/{application}?page=&size=`: the names of the services that have instances, or
+/// that were created explicitly. The first page is 1.
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let tenant = &call.tenant;
     let application = Application::new(tenant, call.parameter(1));
     let prefix = application_services_prefix(&application, "");
     let mut names = BTreeSet::new();
     for service_id in draft.scan(&prefix)? {
-        if draft.has_prefix(&tenant.instances(&service_id))
-            && let Some(service) = draft.peek(&tenant.service(&service_id))?
+        if let Some(service) = draft.peek(&tenant.service(&service_id))?
+            && (draft.has_prefix(&tenant.instances(&service_id)) || service.is_defined_in_nacos())
             && call.access.may_see(&service)
             && !is_center(tenant, &service)
         {

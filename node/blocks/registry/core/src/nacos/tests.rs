@@ -1,5 +1,7 @@
 //! Messages of clients against a registry in memory.
 
+mod http_api_test;
+
 use std::time::Duration;
 
 use callboard_util::work::WorkBudget;
@@ -114,7 +116,8 @@ fn an_instance_is_found_as_it_was_registered() {
     let expected = json!({
         "instanceId": "[::1]#80#east#DEFAULT_GROUP@@providers:demo.Api::", "serviceName": "DEFAULT_GROUP@@providers:demo.Api::",
         "ip": "[::1]", "port": 80, "weight": 2.5, "healthy": true, "enabled": true, "ephemeral": true,
-        "clusterName": "east", "metadata": {"a": "1"},
+        "clusterName": "east", "metadata": {"a": "1"}, "instanceIdGenerator": "simple",
+        "instanceHeartBeatInterval": 5_000, "instanceHeartBeatTimeOut": 15_000, "ipDeleteTimeout": 30_000,
     });
     assert_eq!(
         client.hosts(json!({"serviceName": "providers:demo.Api::"})),
@@ -139,6 +142,47 @@ fn an_instance_stays_out_of_service_when_its_client_connects_again() {
 
     client.http.expect_ok(&set("UP"), &Value::Null);
     assert_eq!(client.ports(stock()), [1, 2]);
+}
+
+#[test]
+fn responses_and_pushes_have_the_fields_of_their_classes() {
+    let mut client = MessageSender::default();
+    client.send("ConfigPublish", json!({"dataId": "k", "content": "a"}));
+    for id in ["k", "absent"] {
+        let response = client.send("ConfigQuery", json!({"dataId": id}));
+        assert!(
+            response["beta"] == false && response["lastModified"].is_i64(),
+            "{response}"
+        );
+    }
+    for (kind, action) in [
+        ("Instance", "registerInstance"),
+        ("Instance", "deregisterInstance"),
+        ("BatchInstance", "batchRegisterInstance"),
+    ] {
+        assert_eq!(
+            client.send(kind, json!({"serviceName": "s", "type": action}))["type"],
+            action
+        );
+    }
+    assert_eq!(
+        client.send("ServiceQuery", stock())["serviceInfo"]["valid"],
+        true
+    );
+
+    let name = NacosName::new(String::new(), String::new(), "k".to_owned()).unwrap();
+    for (push, module) in [
+        (NacosMessage::setup_ack(), "internal"),
+        (NacosMessage::client_detection(), "internal"),
+        (NacosMessage::config_changed(&name), "config"),
+        (NacosMessage::service_changed(&name, b"{}"), "naming"),
+    ] {
+        let push: Value = serde_json::from_slice(&push.body).unwrap();
+        assert!(
+            push["headers"].is_object() && push["module"] == module,
+            "{push}"
+        );
+    }
 }
 
 #[test]
@@ -431,7 +475,7 @@ fn what_is_not_supported_or_not_valid_is_refused_and_changes_nothing() {
         assert!(client.http.changes.is_empty());
     }
     assert_eq!(
-        client.http.send("GET /nacos/v1/cs/configs", &Value::Null).0,
+        client.http.send("GET /nacos/v1/cs/history", &Value::Null).0,
         501
     );
     assert_eq!(

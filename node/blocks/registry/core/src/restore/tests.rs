@@ -345,8 +345,11 @@ fn a_client_cannot_restore_and_an_incomplete_row_is_refused() {
 #[test]
 fn the_instances_of_connections_are_not_restored() {
     let [mut old, mut new] = [(); 2].map(|()| MemoryRegistry::default());
-    let instances =
-        json!([{"hostName": "plain"}, {"hostName": "of-nacos", "properties": {CONNECTION: "1"}}]);
+    let instances = json!([
+        {"instanceId": "1", "hostName": "plain"},
+        {"instanceId": "2", "hostName": "of-nacos", "properties": {CONNECTION: "1"}},
+        {"instanceId": "3", "hostName": "persistent", "properties": {CONNECTION: PERSISTENT}},
+    ]);
     let body = json!({"service": {"serviceName": "stock"}, "instances": instances});
     run(
         &mut old,
@@ -361,6 +364,6 @@ fn the_instances_of_connections_are_not_restored() {
             .iter()
             .map(|instance| &instance.host_name)
             .collect::<Vec<_>>(),
-        ["plain"]
+        ["plain", "persistent"]
     );
 }

@@ -123,7 +123,9 @@ fn is_untouched_nacos_service(store: &RowStore, tenant: &Tenant, id: &str) -> bo
         .get(tenant.service(id).bytes())
         .and_then(|row| read::<MicroService>(row.value()).ok());
     let is_unchanged_from_nacos = service.is_some_and(|service| {
-        service.is_from_nacos() && service.mod_timestamp == service.timestamp
+        service.is_from_nacos()
+            && !service.is_defined_in_nacos()
+            && service.mod_timestamp == service.timestamp
     });
     if !is_unchanged_from_nacos {
         return false;

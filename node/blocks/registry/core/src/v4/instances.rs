@@ -281,7 +281,8 @@ pub fn remove_expired(row_keys: &[Bytes], draft: &mut Draft<'_>) -> Result<(), F
 
         let tenant = Tenant { domain, project };
         let key = tenant.instance(&service_id, &instance_id);
-        if draft.get(&key)?.is_some() {
+        // The instance may have been registered as a persistent one since its lease expired.
+        if draft.get(&key)?.is_some_and(|row| !row.is_persistent()) {
             draft.delete(&key);
             services.insert((tenant, service_id));
         }

@@ -31,10 +31,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::Deserialize;
 
 use crate::keys::RegistryTable;
-use crate::model::HealthCheck;
+use crate::model::{HealthCheck, MicroServiceInstance};
 use crate::store::{RowChange, RowStore};
 
 /// How long an instance stays after its lease has expired, as in ServiceComb's Service Center.
@@ -97,6 +96,8 @@ pub struct LeaseTable {
     unresponsive_count: usize,
     /// The instances with the health mode `pull`.
     pulled: BTreeSet<Bytes>,
+    /// The persistent instances of Nacos, which have no lease.
+    persistent: BTreeSet<Bytes>,
 }
 
 #[derive(Debug, Clone)]
@@ -137,7 +138,7 @@ impl LeaseTable {
         self.leases.is_empty()
     }
 
-    /// Begins or ends a lease if the change adds or removes an instance.
+    /// Begins or ends a lease if the change adds or removes an instance, or changes its lifetime.
     pub fn apply_change(&mut self, change: &RowChange, now: Duration) {
         if !RegistryTable::Instance.contains(&change.key) {
             return;
@@ -146,14 +147,22 @@ impl LeaseTable {
         match (&change.before, &change.after) {
             (None, Some(row)) => self.begin_row(&change.key, row.value(), now),
             (_, None) => self.end(&change.key),
+            (Some(old), Some(new)) if lease_terms(old.value()) != lease_terms(new.value()) => {
+                self.begin_row(&change.key, new.value(), now);
+            }
             (Some(_), Some(_)) => {}
         }
     }
 
     fn begin_row(&mut self, key: &[u8], row: &[u8], now: Duration) {
-        let check = parse_health_check(row);
-        let is_pulled = check.as_ref().is_some_and(|check| check.mode == "pull");
-        self.begin(key, time_to_live(check), now);
+        let Some(check) = lease_terms(row) else {
+            self.end(key);
+            self.persistent.insert(Bytes::copy_from_slice(key));
+            return;
+        };
+
+        let is_pulled = check.mode == "pull";
+        self.begin(key, time_to_live(Some(check)), now);
         if is_pulled {
             self.pulled.insert(Bytes::copy_from_slice(key));
         }
@@ -162,6 +171,11 @@ impl LeaseTable {
     /// The row keys of the instances with the health mode `pull`.
     pub fn pulled(&self) -> Vec<Bytes> {
         self.pulled.iter().cloned().collect()
+    }
+
+    /// The row keys of the persistent instances of Nacos.
+    pub fn persistent(&self) -> Vec<Bytes> {
+        self.persistent.iter().cloned().collect()
     }
 
     /// Gives the instance with this row key a lease that begins at `now`, the time of a monotonic
@@ -196,6 +210,7 @@ impl LeaseTable {
 
     pub(crate) fn end(&mut self, key: &[u8]) {
         self.pulled.remove(key);
+        self.persistent.remove(key);
         if let Some((key, lease)) = self.leases.remove_entry(key) {
             if lease.phase != LeasePhase::Live {
                 self.unresponsive_count -= 1;
@@ -287,16 +302,11 @@ impl InstanceLease {
     }
 }
 
-fn parse_health_check(row: &[u8]) -> Option<HealthCheck> {
-    #[derive(Default, Deserialize)]
-    #[serde(rename_all = "camelCase", default)]
-    struct CheckedInstance {
-        health_check: Option<HealthCheck>,
-    }
-
+/// Returns the health check of an instance, or `None` if it is persistent and so has no lease.
+fn lease_terms(row: &[u8]) -> Option<HealthCheck> {
     // A row that cannot be read gets the default lifetime, so that it does not stay forever.
-    let instance: CheckedInstance = serde_json::from_slice(row).unwrap_or_default();
-    instance.health_check
+    let instance: MicroServiceInstance = serde_json::from_slice(row).unwrap_or_default();
+    (!instance.is_persistent()).then(|| effective_check(instance.health_check))
 }
 
 #[cfg(test)]

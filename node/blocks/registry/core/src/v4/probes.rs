@@ -12,7 +12,7 @@ use crate::draft::read;
 use crate::model::MicroServiceInstance;
 use crate::store::RowStore;
 
-/// How the leader checks an instance with the health mode `pull`. A success counts as a heartbeat.
+/// How the leader checks an instance with the health mode `pull`, or a persistent one of Nacos.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InstanceProbe {
     /// The host and port of this URL accept a connection.
@@ -52,7 +52,13 @@ impl InstanceProbe {
             .ok()
             .filter(|port| *port > 0)
             .or(url.port_u16())?;
-        let origin = format!("{}://{}:{port}", url.scheme_str()?, url.host()?);
+        // Nacos only opens a TCP connection, so a private certificate must not fail the check.
+        let scheme = if instance.is_persistent() {
+            "http"
+        } else {
+            url.scheme_str()?
+        };
+        let origin = format!("{scheme}://{}:{port}", url.host()?);
 
         let path = match check.url.split_once("://") {
             Some((_, rest)) => rest.split_once('/').map_or("", |(_, path)| path),

@@ -85,7 +85,7 @@ pub(crate) fn delete_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 }
 
 /// Deletes a service. The inner error says why this service may not be deleted.
-fn remove(
+pub(crate) fn remove(
     tenant: &Tenant,
     service_id: &str,
     force: bool,

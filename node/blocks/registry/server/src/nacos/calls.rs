@@ -12,14 +12,12 @@ use callboard_base::clock;
 use callboard_registry_core::nacos::{
     NacosInterest, NacosLogin, NacosMessage, NacosRefusal, NacosRequest,
 };
-use callboard_util::work::{REQUEST_STEPS, WorkBudget};
 use serde_json::json;
 use tokio::sync::watch;
 
 use super::session::NacosSession;
 use super::sessions::NacosSessions;
 use crate::context::RegistryAudience;
-use crate::runner::COMPUTE_USER;
 
 /// How long a request waits for its stream to be set up. Older clients send their first request
 /// without waiting.
@@ -99,16 +97,7 @@ impl NacosConnection {
 
     /// Parses a message, in the compute pool if it is large.
     pub(super) async fn parse(&self, message: &NacosMessage) -> Result<NacosRequest, NacosRefusal> {
-        if let Some(request) = WorkBudget::try_inline(|budget| message.read(budget)) {
-            return request;
-        }
-
-        let message = message.clone();
-        let pool = self.sessions.parts.context.tasks.compute();
-        pool.run(COMPUTE_USER, REQUEST_STEPS, move |budget| {
-            message.read(budget)
-        })
-        .await?
+        self.sessions.parts.parse(message, NacosMessage::read).await
     }
 
     /// Returns the open session, and resets its idle counter.

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use callboard_registry_core::nacos::{
     LeaseName, NacosInterest, NacosLogin, NacosName, NacosOperation, NacosRefusal,
 };
-use callboard_registry_core::{Draft, RegistryRequest, admit};
+use callboard_registry_core::{Draft, HandlerResponse, RegistryRequest, admit};
+use callboard_util::work::{REQUEST_STEPS, WorkBudget};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -21,6 +22,7 @@ use crate::names::NameKeeper;
 use crate::refusals::failure_response;
 use crate::requests::RequestRouter;
 use crate::rows::LocalRows;
+use crate::runner::COMPUTE_USER;
 use crate::subscribers::{NacosSubscribers, NacosSubscription, PendingPushes, SharedHosts};
 use crate::watchers::WatcherTable;
 
@@ -29,7 +31,7 @@ const MAX_PER_SESSION: usize = 10_000;
 /// The maximum number of services from which a client's instances are removed concurrently.
 const MAX_CONCURRENT_REMOVALS: usize = 16;
 
-/// The parts of the registry that sessions use.
+/// The parts of the registry that sessions and the HTTP API use.
 pub struct SessionParts {
     pub context: Arc<RegistryContext>,
     pub rows: Arc<LocalRows>,
@@ -37,6 +39,52 @@ pub struct SessionParts {
     pub names: Arc<NameKeeper>,
     pub watchers: Arc<WatcherTable>,
     pub subscribers: Arc<NacosSubscribers>,
+}
+
+impl SessionParts {
+    /// Parses a request with `read`, in the compute pool if it is large.
+    pub async fn parse<R: Clone + Send + 'static, T: Send + 'static>(
+        &self,
+        request: &R,
+        read: impl Fn(&R, &WorkBudget) -> Result<T, NacosRefusal> + Send + 'static,
+    ) -> Result<T, NacosRefusal> {
+        if let Some(parsed) = WorkBudget::try_inline(|budget| read(request, budget)) {
+            return parsed;
+        }
+
+        let request = request.clone();
+        let pool = self.context.tasks.compute();
+        pool.run(COMPUTE_USER, REQUEST_STEPS, move |budget| {
+            read(&request, budget)
+        })
+        .await?
+    }
+
+    /// Checks that the caller may make the request, and returns its domain.
+    pub fn admit(&self, request: &RegistryRequest) -> Result<String, Box<HandlerResponse>> {
+        let settings = self.router.settings.get();
+        let no_large_rows = |_: &Bytes| None;
+        match admit(
+            request,
+            &settings,
+            &Draft::new(&self.rows.read(), &no_large_rows, 0),
+        ) {
+            Ok((call, _)) => Ok(call.tenant.domain),
+            Err(failure) => Err(Box::new(failure_response(request, failure))),
+        }
+    }
+
+    /// Runs a request, and returns the body of its successful response.
+    pub async fn execute(&self, request: RegistryRequest) -> Result<Bytes, NacosRefusal> {
+        // Boxed, because this large future would otherwise be part of the task of every stream.
+        let response = Box::pin(self.router.dispatch(request)).await;
+        self.names.on_response(&response);
+        if response.status.is_success() {
+            Ok(response.body)
+        } else {
+            Err(response.into())
+        }
+    }
 }
 
 /// The state of one client, which lasts as long as its stream.
@@ -99,7 +147,7 @@ impl NacosSession {
             operation,
             NacosOperation::Register | NacosOperation::Deregister
         ) {
-            return self.execute(request).await;
+            return self.parts.execute(request).await;
         }
 
         let _guard = self.registering.lock().await;
@@ -116,7 +164,7 @@ impl NacosSession {
 
         // After an error, the request may still have been committed. No node renews those
         // instances, so they expire.
-        let response = self.execute(request).await?;
+        let response = self.parts.execute(request).await?;
         let leases: Vec<LeaseName> = serde_json::from_slice(&response).unwrap_or_default();
 
         let mut holdings = self.holdings.lock();
@@ -196,16 +244,9 @@ impl NacosSession {
         login: &NacosLogin,
     ) -> Result<String, NacosRefusal> {
         let request = self.build_request(operation, name, login);
-        let settings = self.parts.router.settings.get();
-        let no_large_rows = |_: &Bytes| None;
-        match admit(
-            &request,
-            &settings,
-            &Draft::new(&self.parts.rows.read(), &no_large_rows, 0),
-        ) {
-            Ok((call, _)) => Ok(call.tenant.domain),
-            Err(failure) => Err(failure_response(&request, failure).into()),
-        }
+        self.parts
+            .admit(&request)
+            .map_err(|response| (*response).into())
     }
 
     /// The services in which the client has instances.
@@ -287,17 +328,6 @@ impl NacosSession {
         match self.audience {
             RegistryAudience::OwnApp => self.parts.names.attribute_to_app(request),
             RegistryAudience::Clients => request,
-        }
-    }
-
-    async fn execute(&self, request: RegistryRequest) -> Result<Bytes, NacosRefusal> {
-        // Boxed, because this large future would otherwise be part of the task of every stream.
-        let response = Box::pin(self.parts.router.dispatch(request)).await;
-        self.parts.names.on_response(&response);
-        if response.status.is_success() {
-            Ok(response.body)
-        } else {
-            Err(response.into())
         }
     }
 }

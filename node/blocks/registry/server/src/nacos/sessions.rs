@@ -30,10 +30,10 @@ pub struct NacosSessions {
 }
 
 impl NacosSessions {
-    pub fn new(parts: SessionParts) -> Arc<Self> {
+    pub fn new(parts: Arc<SessionParts>) -> Arc<Self> {
         let permits = FairShares::new(descriptors::budget().registry_sockets);
         Arc::new(Self {
-            parts: Arc::new(parts),
+            parts,
             open: Mutex::default(),
             permits,
         })
