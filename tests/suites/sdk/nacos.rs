@@ -1,5 +1,5 @@
-//! Spring Cloud Alibaba, Dubbo and the plain Java client of Nacos, unmodified. Only `make sdk-all`
-//! runs these tests.
+//! Spring Cloud Alibaba, Dubbo and the clients of Nacos for Java, Node.js, Go and Rust,
+//! unmodified. Only `make sdk-all` runs these tests.
 //!
 //! Each provider greets with a word from its configuration. Each consumer calls its provider again
 //! and again, and prints the outcome when it changes.
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 use super::frameworks::{methods, read_methods};
 use super::registry::ends_with;
-use super::{Kit, SPOKEN_WITHIN, class_path};
+use super::{Kit, SPOKEN_WITHIN, class_path, directory, program};
 
 const NODES: usize = 3;
 const PASSWORD: &str = "Root_pwd_1";
@@ -94,18 +94,61 @@ async fn dubbo_services_work_while_each_node_is_killed_in_turn() {
 #[ignore = "needs Java packages: run by `make sdk-all`"]
 async fn versions_2_and_3_of_the_java_client_work_with_accounts() {
     for framework in [DUBBO, SPRING] {
-        let port = nacos::free_port();
-        let setup = Setup::new("registry")
-            .arg(format!("--nacos-port={port}"))
-            .arg("--registry-accounts");
-        let _node = setup
-            .env("CALLBOARD_REGISTRY_ROOT_PASSWORD", PASSWORD)
-            .ready()
-            .await;
+        let (_node, port) = start_with_accounts().await;
         let mut walk =
             NacosProgram::start(&framework, &Kit::source("nacos", "NacosWalk.java"), &[port]);
         ends_with(&mut walk.process, "the client is content").await;
     }
+}
+
+#[tokio::test]
+#[ignore = "needs Node.js packages: run by `make sdk-all`"]
+async fn the_node_client_registers_finds_reads_and_gets_changes() {
+    let modules = directory("CALLBOARD_SDK_NACOS_JS", "the Node.js package nacos");
+    run_walk(
+        Command::new("node")
+            .arg(Kit::source("nacos", "js/walk.js"))
+            .env("NODE_PATH", modules),
+    )
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "needs Go packages: run by `make sdk-all`"]
+async fn the_go_client_registers_finds_reads_and_gets_changes() {
+    let walk = program("CALLBOARD_SDK_NACOS_GO", "the Go client of Nacos");
+    run_walk(&mut Command::new(walk)).await;
+}
+
+#[tokio::test]
+#[ignore = "needs Python packages: run by `make sdk-all`"]
+async fn the_rust_client_registers_finds_reads_and_gets_changes() {
+    let python = program("CALLBOARD_SDK_NACOS_RUST", "the Rust client of Nacos");
+    run_walk(Command::new(python).arg(Kit::source("nacos", "rust/walk.py"))).await;
+}
+
+/// Runs a client to its end, against a node of its own.
+async fn run_walk(command: &mut Command) {
+    let (_node, port) = start_with_accounts().await;
+    let home = TempDir::new().expect("make a directory");
+    command
+        .current_dir(&home)
+        .env("HOME", home.path())
+        .env("NACOS", format!("127.0.0.1:{port}"))
+        .env("PASSWORD", PASSWORD);
+
+    let mut walk = Process::start(command, &home.path().join("log"));
+    ends_with(&mut walk, "the client is content").await;
+}
+
+/// Starts a node, and returns it with its `--nacos-port`.
+async fn start_with_accounts() -> (Node, u16) {
+    let port = nacos::free_port();
+    let setup = Setup::new("registry")
+        .arg(format!("--nacos-port={port}"))
+        .arg("--registry-accounts")
+        .env("CALLBOARD_REGISTRY_ROOT_PASSWORD", PASSWORD);
+    (setup.ready().await, port)
 }
 
 /// A provider and a consumer that know the addresses of all nodes.
