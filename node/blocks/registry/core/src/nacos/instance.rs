@@ -19,6 +19,8 @@ use crate::v4::validate;
 
 const CLUSTER: &str = "callboard.cluster";
 const WEIGHT: &str = "callboard.weight";
+/// The property with the last `enabled` that an update has set.
+pub const UPDATED_ENABLED: &str = "callboard.enabled";
 const DEFAULT_CLUSTER: &str = "DEFAULT";
 /// The maximum size of an instance's metadata, in bytes. Dubbo lists all methods of an interface
 /// there.
@@ -207,6 +209,10 @@ impl NacosInstance {
         self.weight = update.weight.unwrap_or(self.weight);
         self.enabled = update.enabled.unwrap_or(self.enabled);
         self.metadata.extend(update.metadata);
+        if let Some(enabled) = update.enabled {
+            self.metadata
+                .insert(UPDATED_ENABLED.to_owned(), enabled.into());
+        }
         self
     }
 

@@ -10,7 +10,7 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::instance::NacosInstance;
+use super::instance::{NacosInstance, UPDATED_ENABLED};
 use super::name::{application_to_group, tenant_for_domain};
 use crate::applications::{Application, application_services_prefix};
 use crate::call::Call;
@@ -23,6 +23,7 @@ use crate::model::{
 use crate::request::{NACOS_CALL, RegistryRequest, Verb};
 use crate::response::{Failure, Handled, HandlerResponse};
 use crate::v4::center::is_center;
+use crate::v4::offline::OUT_OF_SERVICE;
 use crate::v4::rows::VersionKey;
 use crate::v4::{instances, services, validate};
 
@@ -84,13 +85,35 @@ pub fn deregister(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// the ids of the service and of the instances.
 pub fn put_instances(
     call: &Call<'_>,
-    rows: Vec<MicroServiceInstance>,
+    mut rows: Vec<MicroServiceInstance>,
     draft: &mut Draft<'_>,
 ) -> Result<(String, BTreeSet<String>), Failure> {
     let mut service = new_service(call)?;
     service.service_id = services::put_if_absent(call, service.clone(), draft)?;
+    for row in &mut rows {
+        let key = call.tenant.instance(&service.service_id, &row.instance_id);
+        if let Some(stored) = draft.get(&key)? {
+            keep_disabled(stored.into_reported(), row);
+        }
+    }
+
     let ids = instances::put_all(call, &service, rows, |_, _| true, draft)?;
     Ok((service.service_id, BTreeSet::from_iter(ids)))
+}
+
+/// Keeps an instance that an update has disabled out of service when its client registers again.
+///
+/// Unlike an offline mark, this ends with the instance. Deployment scripts disable an instance
+/// before they stop it, and expect its successor to get calls.
+fn keep_disabled(mut stored: MicroServiceInstance, row: &mut MicroServiceInstance) {
+    if stored.status == OUT_OF_SERVICE
+        && !row.properties.contains_key(UPDATED_ENABLED)
+        && let Some((name, enabled)) = stored.properties.remove_entry(UPDATED_ENABLED)
+        && enabled == "false"
+    {
+        row.status = stored.status;
+        row.properties.insert(name, enabled);
+    }
 }
 
 /// Returns the id of the service in the path, in the version that clients of Nacos create.

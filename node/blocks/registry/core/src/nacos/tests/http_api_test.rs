@@ -211,6 +211,22 @@ fn a_script_changes_the_instance_of_a_connection_but_does_not_take_it_over() {
 }
 
 #[test]
+fn an_update_disables_an_instance_until_it_ends() {
+    let mut client = MessageSender::default();
+    client.register("stock", json!([at(1)]));
+    client.text("PUT v1/ns/instance?enabled=false", ADDRESS);
+    client.text("PUT v1/ns/instance?weight=2", ADDRESS);
+
+    client.connection += 1;
+    client.register("stock", json!([at(1), at(2)]));
+    assert_eq!(client.ports(stock()), [2]);
+
+    client.register("stock", json!([at(2)]));
+    client.register("stock", json!([at(1), at(2)]));
+    assert_eq!(client.ports(stock()), [1, 2]);
+}
+
+#[test]
 fn no_request_undoes_the_offline_mark_of_an_operator() {
     let mut client = MessageSender::default();
     client.text("POST v1/ns/instance", ADDRESS);
