@@ -73,6 +73,42 @@ impl PartitionBy {
     }
 }
 
+/// The prefix of the stores that hold a [`PARTITION_KEY_MARK`]. The name of the marked store
+/// follows it.
+pub const LAYOUT_STORE_PREFIX: &str = "@layout/";
+/// The key of the row that records a [`PartitionKeyUse`], in [`StateBucket::mark_bucket`]. The row
+/// never changes once it is written.
+pub const PARTITION_KEY_MARK: &str = "||partitionKey";
+
+/// How a state store treats the partition key that a request names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PartitionKeyUse {
+    /// It selects the bucket, so the same key with another partition key is another value.
+    Used,
+    /// It has no effect on where a value is stored.
+    Ignored,
+}
+
+impl PartitionKeyUse {
+    /// Returns the value of the [`PARTITION_KEY_MARK`], as JSON.
+    pub const fn to_mark(self) -> &'static [u8] {
+        match self {
+            Self::Used => b"\"used\"",
+            Self::Ignored => b"\"ignored\"",
+        }
+    }
+
+    /// Parses the value of a [`PARTITION_KEY_MARK`]. An unknown value means `Used`, with which
+    /// requests can reach every bucket.
+    pub fn from_mark(value: &[u8]) -> Self {
+        if value == Self::Ignored.to_mark() {
+            Self::Ignored
+        } else {
+            Self::Used
+        }
+    }
+}
+
 /// The keys of one state store that share a prefix. One transaction may change any of them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StateBucket {
@@ -117,6 +153,28 @@ impl StateBucket {
             prefix: prefix.to_owned(),
             partition_key: partition_key.to_owned(),
         })
+    }
+
+    /// Returns the bucket with the [`PARTITION_KEY_MARK`] of this store and prefix. It is outside
+    /// the store, so that a store without values is empty.
+    #[must_use]
+    pub fn mark_bucket(&self) -> Self {
+        self.common_bucket_in(format!("{LAYOUT_STORE_PREFIX}{}", self.store))
+    }
+
+    /// Inverts [`Self::mark_bucket`]. Returns `None` if this bucket is not for a mark.
+    pub fn marked_bucket(&self) -> Option<Self> {
+        let store = self.store.strip_prefix(LAYOUT_STORE_PREFIX)?;
+        Some(self.common_bucket_in(store.to_owned()))
+    }
+
+    fn common_bucket_in(&self, store: String) -> Self {
+        Self {
+            namespace: self.namespace.clone(),
+            store,
+            prefix: self.prefix.clone(),
+            partition_key: String::new(),
+        }
     }
 
     /// The full name of one of its keys in the store.

@@ -18,7 +18,7 @@ pub const ORDERS: &str = "
 kind: Component
 metadata: {name: orders}
 spec:
-  type: state.redis
+  type: state.callboard
   version: v1
   metadata:
   - {name: keyPrefix, value: name}
@@ -134,6 +134,8 @@ async fn what_one_app_saves_another_reads_and_the_death_of_a_node_loses_none_of_
         .lines()
         .map(|line| serde_json::from_str(line).expect("JSON"))
         .collect();
+    let (mark, rows) = rows.split_first().expect("rows");
+    assert_eq!(mark["store"], "@layout/orders");
     assert_eq!(rows.len(), PLACES);
     assert!(
         rows.iter()

@@ -14,11 +14,19 @@ pub fn bucket_key_unchecked(
     store: &StateComponent,
     partition_key: &str,
 ) -> ActorKey {
+    bucket_unchecked(actors, store, partition_key).storage_key()
+}
+
+/// Returns the parts of the key that [`bucket_key_unchecked`] returns.
+pub fn bucket_unchecked(
+    actors: &Actors,
+    store: &StateComponent,
+    partition_key: &str,
+) -> StateBucket {
     StateBucket {
         namespace: actors.namespace().to_owned(),
         store: store.name.clone(),
         prefix: store.prefix.clone(),
         partition_key: partition_key.to_owned(),
     }
-    .storage_key()
 }

@@ -33,6 +33,8 @@
 //!   (`state/operations.rs`, `write`).
 //! - `partitionBy` does not change on a store with values (`state/operations/layout.rs`; for
 //!   imports and restores `node/interfaces/commands/src/store_layout.rs`).
+//! - All nodes agree on whether a store ignores `partitionKey`, and that never changes
+//!   (`state/operations/partition_keys.rs`).
 //! - A lock that has expired is not granted (`locks/operations.rs`, `may_grant`).
 
 // The future of a handler contains those of the actors. Its type is deeper than the default limit.

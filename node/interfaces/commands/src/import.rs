@@ -38,7 +38,7 @@ use clap::Args;
 use crate::context::{ClientContext, NodeSelector};
 use crate::loader::{ImportClient, LoadMode, LoadTotals, RoundSize};
 use crate::progress_line::ProgressLine;
-use crate::store_layout::SourceLayout;
+use crate::store_layout::{SourceKeyUses, SourceLayout};
 pub use foreign::importable_rows;
 use progress::{ImportProgress, RequestDigest};
 use rows::{ImportBatch, batches};
@@ -262,13 +262,19 @@ async fn import_sources(
 
     // Check all layouts first, so that a conflict stops the import before it writes anything.
     let partitions = latest.readers();
+    let mut key_uses = SourceKeyUses::default();
     for batch in partitions
         .iter()
         .flat_map(|reader| batches(reader.clone(), target.started_at))
     {
         anyhow::ensure!(!shutdown.graceful.is_cancelled(), "interrupted");
-        check_layout(context, batch.context("read the copy of the store")?).await?;
+        let batch = batch.context("read the copy of the store")?;
+        if let Some(ActorOp::Upsert { key, value, .. }) = batch.ops.first() {
+            key_uses.add_row(&batch.actor, key, value)?;
+        }
+        check_layout(context, batch).await?;
     }
+    key_uses.claim(context).await?;
 
     let imported = tokio::select! {
         biased;

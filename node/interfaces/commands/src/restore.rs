@@ -46,7 +46,7 @@ use crate::backups::{BackupPlaceArgs, print_forwarded};
 use crate::context::{ClientContext, NodeSelector};
 use crate::loader::{ImportClient, LoadTotals, RowLoader, is_workflow_type, parse_response};
 use crate::progress_line::ProgressLine;
-use crate::store_layout::SourceLayout;
+use crate::store_layout::{SourceKeyUses, SourceLayout};
 use crate::table::printable;
 
 pub(crate) use selection::belongs_to_topics;
@@ -124,9 +124,11 @@ pub async fn run(
     }
     describe_backup(&point, at, &selection, out)?;
 
-    let (mut rows, contents) = read_backup(&store, &point, &selection).await?;
+    let (mut rows, mut contents) = read_backup(&store, &point, &selection).await?;
     if overwrite && target.open.is_none() {
         check_layouts(&context, &store, &point, &contents.layouts).await?;
+        let candidates = std::mem::take(&mut contents.key_uses);
+        claim_key_uses(&context, &store, &point, candidates).await?;
     }
     if !selection.is_whole() {
         request.plan.namespace = contents.only_namespace()?;
@@ -414,6 +416,34 @@ async fn check_layouts(
         }
     }
     Ok(())
+}
+
+/// Makes the cluster's stores treat `partitionKey` as those of the backup do, or fails.
+///
+/// `candidates` comes from the names of rows, including deleted ones. So those rows are read again.
+async fn claim_key_uses(
+    context: &ClientContext<'_>,
+    store: &BackupStore,
+    point: &RestorePoint,
+    candidates: SourceKeyUses,
+) -> anyhow::Result<()> {
+    if candidates.is_empty() {
+        return Ok(());
+    }
+
+    let keep = move |name: &RecordName| matches!(name, RecordName::State { actor, .. } if candidates.depends_on(actor));
+    let ignore_progress = |_bytes: u64| {};
+    let rows = store
+        .fold(point, &std::env::temp_dir(), keep, ignore_progress)
+        .await?;
+
+    let mut key_uses = SourceKeyUses::default();
+    for row in rows {
+        if let BackupRecord::State { actor, key, value } = row? {
+            key_uses.add_row(&actor, &key, &value.value)?;
+        }
+    }
+    key_uses.claim(context).await
 }
 
 /// Passes the rows to the loader and displays the progress.

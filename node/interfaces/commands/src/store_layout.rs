@@ -4,6 +4,10 @@
 //! A store keeps its values in *buckets*. The *common bucket*, the one without a partition key,
 //! shows the layout. With `partitionBy: prefix` it has the values. With `partitionBy: key` each
 //! value has a bucket of its own, and the common one has only a marker row.
+//!
+//! `partition_keys` does the same for stores that use or ignore the metadata `partitionKey`.
+
+mod partition_keys;
 
 use anyhow::anyhow;
 use callboard_admin::client::AdminClient;
@@ -14,6 +18,8 @@ use callboard_types::bucket::{BY_KEY_MARK, PartitionBy, RESERVED_STORE_PREFIX, S
 
 use crate::context::ClientContext;
 use crate::table::printable;
+
+pub use partition_keys::SourceKeyUses;
 
 /// The layout of one store and prefix in the source of an import or a restore.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,23 +44,9 @@ impl SourceLayout {
 
     /// Whether the store has this layout in the cluster, or none yet.
     pub async fn fits(&self, context: &ClientContext<'_>) -> anyhow::Result<bool> {
-        let StateBucket {
-            namespace,
-            store,
-            prefix,
-            ..
-        } = self.bucket.clone();
-        let request = ListStoreValues {
-            namespace: Some(namespace),
-            store,
-            prefix: Some(prefix),
-            limit: PageLimit(1),
-            after: None,
-        };
-
         // The common bucket sorts first, so one row is enough.
         let first = context
-            .request(request)
+            .request(first_value_request(&self.bucket))
             .await?
             .values
             .into_iter()
@@ -70,6 +62,17 @@ impl SourceLayout {
              state-stores`",
             printable(&self.bucket.store)
         )
+    }
+}
+
+/// Builds the request for the first value with the store and prefix of `bucket`.
+fn first_value_request(bucket: &StateBucket) -> ListStoreValues {
+    ListStoreValues {
+        namespace: Some(bucket.namespace.clone()),
+        store: bucket.store.clone(),
+        prefix: Some(bucket.prefix.clone()),
+        limit: PageLimit(1),
+        after: None,
     }
 }
 

@@ -14,7 +14,7 @@
 use std::sync::Arc;
 
 use callboard_dapr::pubsub::server_identity::ServerIdentity;
-use callboard_types::bucket::{PartitionBy, RESERVED_STORE_PREFIX};
+use callboard_types::bucket::{PartitionBy, PartitionKeyUse, RESERVED_STORE_PREFIX};
 
 use super::ResourceReader;
 use super::document::{ComponentSpec, ResourceDocument, ResourceValue, is_truthy};
@@ -208,6 +208,23 @@ impl StateComponent {
     /// Whether the store stands in for Redis.
     pub fn is_redis(&self) -> bool {
         self.kind.ends_with(".redis")
+    }
+
+    /// Returns how a new store with this Component treats the metadata `partitionKey`.
+    ///
+    /// Source: `state` in dapr/components-contrib. Only the store for Cosmos DB reads it from
+    /// requests.
+    pub fn partition_key_use(&self) -> PartitionKeyUse {
+        let is_ignored = self.kind.strip_prefix(TYPE_PREFIX).is_some_and(|product| {
+            !["callboard", "azure.cosmosdb"]
+                .iter()
+                .any(|partitioned| product.eq_ignore_ascii_case(partitioned))
+        });
+        if is_ignored && self.partition_by == PartitionBy::Prefix {
+            PartitionKeyUse::Ignored
+        } else {
+            PartitionKeyUse::Used
+        }
     }
 
     /// Logs that this is the built-in store, and which settings have no effect.

@@ -124,7 +124,7 @@ async fn keys_are_stored_with_the_key_prefix_of_their_store() {
     let mut setup = Setup::default().env("NAMESPACE", "prod");
     for strategy in strategies {
         let settings = [("keyPrefix", strategy)];
-        let store = component(&format!("by-{strategy}"), "state.redis", &settings);
+        let store = component(&format!("by-{strategy}"), "state.azure.cosmosdb", &settings);
         setup = setup.resource(&format!("{strategy}.yaml"), &store);
     }
     let node = setup.start().await;
@@ -160,7 +160,14 @@ async fn keys_are_stored_with_the_key_prefix_of_their_store() {
             );
         }
     }
-    assert_eq!(rows(&node, "").await.len(), strategies.len());
+
+    let all = rows(&node, "").await;
+    let (mark, values) = all.split_first().expect("rows");
+    assert_eq!(values.len(), strategies.len());
+    assert_eq!(
+        [&mark["store"], &mark["key"], &mark["value"]],
+        ["@layout/by-shop", "shop||||partitionKey", "used"]
+    );
 }
 
 /// daprd/state/http/encryption.go

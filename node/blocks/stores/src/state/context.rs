@@ -6,7 +6,7 @@ use callboard_actors::Actors;
 use callboard_handler::HandlerContext;
 use callboard_pubsub_server::api::PubsubApi;
 
-use super::layouts::StoreLayouts;
+use super::layouts::{StoreKeyUses, StoreLayouts};
 use crate::metrics::ComponentCalls;
 
 /// The state API of a node. Clones share it.
@@ -20,6 +20,8 @@ pub struct StateApi {
     pub(crate) component_metrics: Arc<ComponentCalls>,
     /// Whether the `partitionBy` of each store fits its values.
     pub(super) layouts: Arc<StoreLayouts>,
+    /// Whether each store ignores `partitionKey`.
+    pub(super) key_uses: Arc<StoreKeyUses>,
 }
 
 impl StateApi {
@@ -37,6 +39,7 @@ impl StateApi {
             pubsub,
             component_metrics,
             layouts: Arc::default(),
+            key_uses: Arc::default(),
         }
     }
 }

@@ -3,11 +3,13 @@
 //!
 //! That shows in the store's *common bucket*, its keys without a partition key: it holds either the
 //! values (`prefix`) or only a mark (`key`). `operations/layout.rs` has the rule.
+//!
+//! Also caches whether each store ignores `partitionKey`: see `operations/partition_keys.rs`.
 
 use std::collections::BTreeMap;
 
 use callboard_types::ActorKey;
-use callboard_types::bucket::PartitionBy;
+use callboard_types::bucket::{PartitionBy, PartitionKeyUse};
 use callboard_util::Instant;
 use parking_lot::Mutex;
 
@@ -29,4 +31,15 @@ pub enum StoredLayout {
     /// Only for `key`: the bucket has neither values nor the mark.
     Unmarked,
     Conflicting,
+}
+
+/// The cached `partitionKey` marks, by their bucket key. Only stores from the resource files have
+/// an entry.
+pub type StoreKeyUses = Mutex<BTreeMap<ActorKey, CachedKeyUse>>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CachedKeyUse {
+    /// What the Component implied when the mark was read. A change updates the warning.
+    pub configured: PartitionKeyUse,
+    pub recorded: PartitionKeyUse,
 }

@@ -7,13 +7,15 @@
 //! whatever consistency the request specifies.
 //!
 //! The store's `partitionBy` chooses the bucket of a key for which the request names none. `layout`
-//! refuses a setting that does not fit the stored values. `changes` builds the command, `outbox`
-//! adds the events of a transaction, and `errors` has Dapr's errors.
+//! refuses a setting that does not fit the stored values. `partition_keys` decides whether the
+//! request's own partition key counts. `changes` builds the command, `outbox` adds the events of a
+//! transaction, and `errors` has Dapr's errors.
 
 mod changes;
 mod errors;
 mod layout;
 mod outbox;
+mod partition_keys;
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -40,11 +42,12 @@ use changes::{StateChange, StateChanges};
 use errors::StoreOperation;
 use outbox::OutboxEvents;
 pub use outbox::StateValueForm;
+use partition_keys::BucketSelector;
 
 /// The metadata of a request.
 pub type RequestMetadata = HashMap<String, String>;
 
-/// The metadata entry that puts keys into a bucket of their own.
+/// The metadata entry that puts keys into a bucket of their own, unless the store ignores it.
 const PARTITION_KEY: &str = "partitionKey";
 /// How many keys are read at a time for one request. The number is small, because each may have a
 /// large value.
@@ -103,15 +106,20 @@ async fn read(
     errors::check_key(store, key)?;
 
     let operation = StoreOperation::Get(key);
-    let bucket = bucket_key(api, store, &partition_key(store, key, metadata))?;
+    let selector = BucketSelector::for_read(api, store, metadata)
+        .await
+        .map_err(|error| operation.to_api_error(store, &error))?;
+    let bucket = bucket_key(api, store, &selector.partition_key(key, metadata))?;
     let value = api
         .actors
         .state(&bucket, key)
         .await
         .map_err(|error| operation.to_api_error(store, &error))?;
 
-    // The value may be missing only because `partitionBy` has changed.
-    if value.is_none() && explicit_partition_key(metadata).is_none() {
+    if value.is_some() {
+        selector.confirm(api, store).await;
+    } else if selector.depends_on_partition_by(metadata) {
+        // The value may be missing only because `partitionBy` has changed.
         Box::pin(layout::check_missing(api, store, operation)).await?;
     }
     decode_value(store, value).map_err(|reason| operation.error(store, reason))
@@ -157,8 +165,11 @@ async fn read_bulk(
         )));
     }
 
+    let selector = BucketSelector::for_read(api, store, metadata)
+        .await
+        .map_err(|error| StoreOperation::GetBulk.to_api_error(store, &error))?;
     let read_key = async |key: &String| {
-        let bucket = bucket_key(api, store, &partition_key(store, key, metadata))?;
+        let bucket = bucket_key(api, store, &selector.partition_key(key, metadata))?;
         api.actors
             .state(&bucket, key)
             .await
@@ -192,8 +203,11 @@ async fn read_bulk(
         }
     }
 
+    if results.iter().any(|result| matches!(result, Ok(Some(_)))) {
+        selector.confirm(api, store).await;
+    }
     if results.iter().any(|result| matches!(result, Ok(None)))
-        && explicit_partition_key(metadata).is_none()
+        && selector.depends_on_partition_by(metadata)
     {
         Box::pin(layout::check_missing(api, store, StoreOperation::GetBulk)).await?;
     }
@@ -302,7 +316,7 @@ pub async fn transact(
         )),
         None => None,
     };
-    let changes = transaction_changes(component, store, operations)?;
+    let changes = transaction_changes(operations)?;
 
     commit_changes(
         api,
@@ -330,20 +344,16 @@ fn inherit_metadata(operations: &mut [TransactionalStateOperation], metadata: &R
     }
 }
 
-/// Converts the operations of a transaction into changes, which must all be in one bucket.
+/// Converts the operations of a transaction into changes.
 fn transaction_changes(
-    component: &StateComponent,
-    store: &str,
     operations: Vec<TransactionalStateOperation>,
 ) -> Result<Vec<StateChange>, ApiError> {
-    let mut buckets = Vec::new();
     let mut changes = Vec::with_capacity(operations.len());
     for operation in operations {
         let item = operation.request.unwrap_or_default();
         if outbox::is_projection(&item) && operation.operation_type == "upsert" {
             continue;
         }
-        buckets.push(partition_key(component, &item.key, &item.metadata));
         changes.push(match operation.operation_type.as_str() {
             "upsert" => StateChange::Set(item),
             "delete" => StateChange::Delete(item),
@@ -353,21 +363,22 @@ fn transaction_changes(
             }
         });
     }
-
-    buckets.dedup();
-    if buckets.len() > 1 {
-        let reason = match component.partition_by {
-            PartitionBy::Prefix => String::new(),
-            PartitionBy::Key => format!(
-                ": state store {store} has partitionBy: key, so give the transaction this \
-                 metadata, and read its keys with it"
-            ),
-        };
-        return Err(ApiError::bad_request(format_args!(
-            "the operations of a transaction have one {PARTITION_KEY}{reason}"
-        )));
-    }
     Ok(changes)
+}
+
+/// Builds the error for a transaction whose keys are in several buckets.
+fn several_buckets_error(store: &StateComponent) -> ApiError {
+    let reason = match store.partition_by {
+        PartitionBy::Prefix => String::new(),
+        PartitionBy::Key => format!(
+            ": state store {} has partitionBy: key, so give the transaction this metadata, and \
+             read its keys with it",
+            store.name
+        ),
+    };
+    ApiError::bad_request(format_args!(
+        "the operations of a transaction have one {PARTITION_KEY}{reason}"
+    ))
 }
 
 /// Returns the error for queries, which no store supports.
@@ -408,19 +419,27 @@ async fn write(
     changes: impl IntoIterator<Item = StateChange>,
     events: Option<&OutboxEvents<'_>>,
 ) -> Result<(), ApiError> {
+    let changes = Vec::from_iter(changes);
+    let selector = BucketSelector::for_write(api, store, &changes)
+        .await
+        .map_err(|error| operation.to_api_error(store, &error))?;
+
     let now = clock::wall();
     let mut buckets: BTreeMap<String, StateChanges> = BTreeMap::new();
     let mut uses_partition_by = false;
     for change in changes {
         let item = change.item();
         errors::check_key(store, &item.key)?;
-        uses_partition_by |= explicit_partition_key(&item.metadata).is_none();
+        uses_partition_by |= selector.depends_on_partition_by(&item.metadata);
         let bucket = buckets
-            .entry(partition_key(store, &item.key, &item.metadata))
+            .entry(selector.partition_key(&item.key, &item.metadata))
             .or_default();
         bucket
             .add(store, change, now)
             .map_err(|error| operation.invalid_request(store, error))?;
+    }
+    if operation == StoreOperation::Transact && buckets.len() > 1 {
+        return Err(several_buckets_error(store));
     }
 
     let mut commands = Vec::with_capacity(buckets.len());
@@ -448,19 +467,6 @@ async fn write(
         }
     }
     Ok(())
-}
-
-/// Returns the partition key in the metadata. An empty one counts as none.
-fn explicit_partition_key(metadata: &RequestMetadata) -> Option<&String> {
-    metadata.get(PARTITION_KEY).filter(|key| !key.is_empty())
-}
-
-/// Returns the partition key that the request names, or else the one that the store derives from
-/// `key`.
-fn partition_key(store: &StateComponent, key: &str, metadata: &RequestMetadata) -> String {
-    explicit_partition_key(metadata)
-        .cloned()
-        .unwrap_or_else(|| store.partition_by.partition_key(key))
 }
 
 /// Validates a request's partition key, and returns its bucket. All reads and writes of the state

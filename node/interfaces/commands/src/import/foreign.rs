@@ -172,6 +172,7 @@ pub async fn run(
     for layout in input.keys.layouts() {
         check_layout(context, layout).await?;
     }
+    input.keys.key_uses().claim(context).await?;
 
     let mut totals = None;
     if !survey.is_empty() {

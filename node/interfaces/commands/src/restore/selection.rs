@@ -15,7 +15,7 @@ use callboard_types::{
 };
 use clap::Args;
 
-use crate::store_layout::SourceLayout;
+use crate::store_layout::{SourceKeyUses, SourceLayout};
 use crate::table::printable;
 
 pub(super) const NO_SUCH_ACTOR: &str =
@@ -55,6 +55,8 @@ pub(super) struct BackupContents {
     /// The namespaces of the actors selected by `--type`.
     namespaces: BTreeSet<String>,
     pub(super) layouts: BTreeSet<SourceLayout>,
+    /// The stores that may need a `partitionKey` mark. Names do not show which one.
+    pub(super) key_uses: SourceKeyUses,
     pub(super) has_topics: bool,
 }
 
@@ -97,6 +99,10 @@ impl BackupContents {
 
         if selection.is_whole() {
             self.layouts.extend(layout_for(name));
+            if let RecordName::State { key, .. } = name {
+                // `claim_key_uses` adds the rows again, and reports too many stores.
+                let _ = self.key_uses.add_row(actor, key, &[]);
+            }
             // The shard with an empty topic name holds only consumer groups and no events, so it
             // does not count.
             self.has_topics = self.has_topics

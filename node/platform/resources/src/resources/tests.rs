@@ -796,6 +796,27 @@ fn files_mean_the_same_with_a_blank_field_and_without_it() {
 }
 
 #[test]
+fn a_store_treats_partition_keys_as_its_type_does_in_dapr() {
+    use callboard_types::bucket::PartitionKeyUse::{Ignored, Used};
+    for (kind, settings, expected) in [
+        ("state.redis", "", Ignored),
+        ("state.postgresql", "", Ignored),
+        (
+            "state.aws.dynamodb",
+            "{name: partitionKey, value: id}",
+            Ignored,
+        ),
+        ("state.redis", "{name: partitionBy, value: key}", Used),
+        ("state.azure.cosmosdb", "", Used),
+        ("state.callboard", "", Used),
+    ] {
+        let resources = load(&store("orders", settings).replace("state.redis", kind)).unwrap();
+        let found = resources.store("orders").unwrap().partition_key_use();
+        assert_eq!(found, expected, "{kind} {settings}");
+    }
+}
+
+#[test]
 fn a_store_with_a_mistake_in_partition_by_is_not_used() {
     use callboard_types::bucket::PartitionBy::{Key, Prefix};
     for (setting, expected) in [

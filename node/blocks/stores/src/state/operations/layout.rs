@@ -11,13 +11,14 @@
 //!   mark.
 //!
 //! So of two nodes with different settings, at most one gets a write through. A request that names
-//! a partition key has the same bucket with both settings, and needs no check. Neither does a read
-//! that finds its value.
+//! a partition key has the same bucket with both settings, and needs no check, unless the store
+//! ignores partition keys. Neither does a read that finds its value.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_actors::Error;
+use callboard_actors::filtered_scan::{FilterVerdict, RowFilter, StoreValueRows};
 use callboard_actors::owner::Error as OwnerError;
 use callboard_base::clock;
 use callboard_base::problems::Problem;
@@ -29,7 +30,7 @@ use callboard_types::ActorKey;
 use callboard_types::bucket::{BY_KEY_MARK, BY_KEY_VALUE, PartitionBy};
 
 use super::errors::StoreOperation;
-use crate::bucket::bucket_key_unchecked;
+use crate::bucket::{bucket_key_unchecked, bucket_unchecked};
 use crate::problems::STORE_REFUSED;
 use crate::state::context::StateApi;
 use crate::state::layouts::{CachedLayout, StoredLayout};
@@ -91,30 +92,39 @@ pub fn write_error(
 /// in another bucket.
 pub async fn delete_mark(api: &StateApi, store: &StateComponent) -> Result<(), ApiError> {
     let operation = StoreOperation::Delete(BY_KEY_MARK);
-    // All other buckets of the store and prefix sort after the common one, and their ids begin
-    // with its id.
-    let common = common_bucket(api, store);
-    let next = bucket_key_unchecked(&api.actors, store, "\0");
-    let page = api
-        .actors
-        .scan_state(Some((next, String::new())), 1)
+    let remaining = first_partitioned_key(api, store)
         .await
         .map_err(|error| operation.to_api_error(store, &error))?;
-
-    let belongs_to_store = |bucket: &ActorKey| {
-        (&bucket.namespace, &bucket.actor_type) == (&common.namespace, &common.actor_type)
-            && bucket.actor_id.starts_with(&*common.actor_id)
-    };
-    if let Some(row) = page.rows.first().filter(|row| belongs_to_store(&row.actor)) {
+    if let Some(key) = remaining {
         return Err(ApiError::bad_request(format_args!(
-            "state store {} still has values, such as {}",
-            store.name, row.key
+            "state store {} still has values, such as {key}",
+            store.name
         )));
     }
 
     unmark(api, store)
         .await
         .map_err(|error| operation.to_api_error(store, &error))
+}
+
+/// Returns the key of the store's first value outside the common bucket. Queries all partitions.
+pub async fn first_partitioned_key(
+    api: &StateApi,
+    store: &StateComponent,
+) -> Result<Option<String>, Error> {
+    // No partition key sorts before a NUL, except the empty one of the common bucket.
+    let filter = StoreValueRows(bucket_unchecked(&api.actors, store, "\0"));
+    let mut after = filter.start();
+
+    // The filter skips at most once for each reserved bucket.
+    while let Some(row) = api.actors.scan_state(after, 1).await?.rows.pop() {
+        match filter.evaluate(&row.actor, &row.key) {
+            FilterVerdict::Match => return Ok(Some(row.key)),
+            FilterVerdict::SkipTo(position) => after = Some(position),
+            FilterVerdict::Stop => break,
+        }
+    }
+    Ok(None)
 }
 
 async fn unmark(api: &StateApi, store: &StateComponent) -> Result<(), Error> {
@@ -273,6 +283,6 @@ async fn read_layout(api: &StateApi, store: &StateComponent) -> Result<StoredLay
 }
 
 /// Returns the store's bucket without a partition key.
-fn common_bucket(api: &StateApi, store: &StateComponent) -> ActorKey {
+pub fn common_bucket(api: &StateApi, store: &StateComponent) -> ActorKey {
     bucket_key_unchecked(&api.actors, store, "")
 }

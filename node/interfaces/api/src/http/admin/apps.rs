@@ -18,7 +18,7 @@ use callboard_admin::apps::{
 use callboard_admin::requests::{GetApp, ListApps, ListStoreValues};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_raft::StateRow;
-use callboard_types::bucket::{RESERVED_STORE_PREFIX, StateBucket};
+use callboard_types::bucket::{LAYOUT_STORE_PREFIX, RESERVED_STORE_PREFIX, StateBucket};
 
 use crate::app_inventory::{AppInventory, AppInventoryQuery, AppNameQuery};
 use crate::context::NodeContext;
@@ -142,8 +142,9 @@ pub async fn values(
         limit,
         after,
     } = request;
-    // The node's own stores have tokens and keys, which a reader must not see.
-    if store.starts_with(RESERVED_STORE_PREFIX) {
+    // The node's own stores have tokens and keys, which a reader must not see. The marks of
+    // layouts are not secret, and imports compare them.
+    if store.starts_with(RESERVED_STORE_PREFIX) && !store.starts_with(LAYOUT_STORE_PREFIX) {
         return Err(ApiError::bad_request(
             "store is not the name of a Component",
         ));

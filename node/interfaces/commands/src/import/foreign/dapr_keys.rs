@@ -41,7 +41,7 @@ use super::history::{ImportScope, RowPlacement};
 use super::line::{DaprRow, ImportLine};
 use super::reminders::{self, DaprProgress};
 use super::workflows::DaprWorkflowRow;
-use crate::store_layout::SourceLayout;
+use crate::store_layout::{SourceKeyUses, SourceLayout};
 
 pub use options::{ActorKeyPart, DaprKeyOptions};
 
@@ -88,6 +88,7 @@ pub struct DaprKeys {
     /// The layout that the import uses for each store and prefix whose values have no partition
     /// key, keyed by its bucket.
     layouts: BTreeMap<ActorKey, PartitionBy>,
+    key_uses: SourceKeyUses,
     /// The digests of the values whose partition key already equals their key. Filled only with
     /// `--partition-by-key`.
     self_placed: HashSet<u128>,
@@ -111,6 +112,7 @@ impl DaprKeys {
             current_sets: HashMap::new(),
             app_by_actor_type: HashMap::new(),
             layouts: BTreeMap::new(),
+            key_uses: SourceKeyUses::default(),
             self_placed: HashSet::new(),
             ended_workflows: HashSet::new(),
             earlier_imports: Vec::new(),
@@ -191,6 +193,10 @@ impl DaprKeys {
             {
                 return Err(SkippedRow::Ignored(IMPORTED_BEFORE));
             }
+
+            if let BackupRecord::State { actor, key, value } = &record {
+                self.key_uses.add_row(actor, key, &value.value)?;
+            }
             Ok(record)
         };
 
@@ -250,6 +256,9 @@ impl DaprKeys {
                 "{key:.200} has a second value, whose partitionKey is that key: remove one of \
                  the two"
             );
+            // The import adds this row to the source.
+            self.key_uses
+                .add_row(actor, BY_KEY_MARK, bucket::BY_KEY_VALUE)?;
             *actor = key_bucket;
         }
         Ok(record)
@@ -271,6 +280,11 @@ impl DaprKeys {
             })
         };
         self.layouts.iter().filter_map(layout).collect()
+    }
+
+    /// Returns how the stores that [`DaprKeys::convert_line`] has seen treat `partitionKey`.
+    pub fn key_uses(&self) -> &SourceKeyUses {
+        &self.key_uses
     }
 
     fn convert_dapr_row(&mut self, row: &DaprRow) -> Vec<ImportRow> {
