@@ -982,14 +982,7 @@ fn a_target_gets_only_the_headers_and_parameters_that_are_retained() {
         ("response.retain.headers", "x-open"),
     ];
     let lists = lists.map(|(name, value)| property(name, value));
-    assert_eq!(
-        called(&lists),
-        (
-            " 2 text/plain".to_owned(),
-            "b=2".to_owned(),
-            " 2".to_owned()
-        )
-    );
+    assert_eq!(called(&lists), all);
     assert_eq!(called(&[property("request.retain.headers", "")]), all);
     let switches = [
         "request.retain.headers",

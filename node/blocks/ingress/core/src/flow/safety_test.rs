@@ -372,8 +372,27 @@ fn a_target_does_not_get_the_credentials_that_its_connection_withholds() {
 }
 
 #[test]
+fn a_retain_list_without_its_switch_removes_nothing_and_gets_a_warning() {
+    let bundle = TestBundle::new(&["<ServiceCallout name='S'><Request><Set><Headers>\
+        <Header name='Authorization'>Bearer ours</Header></Headers></Set></Request>\
+        <HTTPTargetConnection><URL>http://a</URL><Properties>\
+        <Property name='request.retain.headers'>User-Agent</Property>\
+        </Properties></HTTPTargetConnection></ServiceCallout>"]);
+    let ingress = TestIngress::default();
+    ingress.get(&bundle.compile(), "/p", &[]);
+
+    assert_eq!(
+        ingress.last_call().message.headers["authorization"],
+        "Bearer ours"
+    );
+    assert_warned(&bundle, "unless request.retain.headers.enabled is false");
+}
+
+#[test]
 fn a_property_of_a_callout_has_its_effect_or_a_warning() {
     let properties = "<Properties><Property name='request.retain.headers'>X-Kept</Property>\
+        <Property name='request.retain.headers.enabled'>false</Property>\
+        <Property name='retain.queryparams.enabled'>false</Property>\
         <Property name='retain.queryparams'>$top</Property>\
         <Property name='target.copy.pathsuffix'>false</Property></Properties>";
     let callout = |elements: &str| {
@@ -399,7 +418,6 @@ fn a_property_of_a_callout_has_its_effect_or_a_warning() {
             .collect::<Vec<_>>(),
         ["x-kept"]
     );
-    assert_warned(&filtering, "only the names of request.retain.headers");
     for elements in [
         "#<HTTPTargetConnection><URL>http://a</URL></HTTPTargetConnection>",
         "<LocalTargetConnection><Path>/a</Path>#</LocalTargetConnection>",

@@ -5,8 +5,8 @@ use http::HeaderMap;
 
 use crate::message::pairs::pairs;
 
-/// A list of names to pass on, and its switch `*.enabled`. Without a list, the switch passes all
-/// names or none. A list overrides the switch.
+/// A list of names to pass on, and its switch `*.enabled`. The list applies only if the switch is
+/// false. Otherwise all names are passed on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RetainedNames {
     is_disabled: bool,
@@ -28,15 +28,15 @@ impl RetainedNames {
         );
     }
 
-    /// Whether the list leaves names out although the switch retains all.
-    pub(super) fn overrides_switch(&self) -> bool {
+    /// Whether there is a list that has no effect, because the switch retains all.
+    pub(super) fn has_unused_list(&self) -> bool {
         !self.is_disabled && !self.names.is_empty()
     }
 
     /// Removes the headers that are not retained. `content-*` headers always stay, because they
     /// describe the body.
     pub fn filter_headers(&self, headers: &mut HeaderMap) {
-        if self.keeps_all() {
+        if !self.is_disabled {
             return;
         }
 
@@ -49,16 +49,12 @@ impl RetainedNames {
     }
 
     pub fn filter_query(&self, query: &mut String) {
-        if !self.keeps_all() {
+        if self.is_disabled {
             let retained = query
                 .split('&')
                 .filter(|pair| pairs(pair).any(|(name, _)| self.contains(&name)));
             *query = retained.collect::<Vec<_>>().join("&");
         }
-    }
-
-    fn keeps_all(&self) -> bool {
-        !self.is_disabled && self.names.is_empty()
     }
 
     fn contains(&self, name: &str) -> bool {

@@ -123,9 +123,9 @@ pub(super) fn parse_properties(
         ("response.retain.headers", &properties.response_headers),
         ("retain.queryparams", &properties.query),
     ] {
-        if retained.overrides_switch() {
+        if retained.has_unused_list() {
             let text = format!(
-                "only the names of {name} are passed on, although {name}.enabled is not false"
+                "{name} has no effect: all names are passed on unless {name}.enabled is false"
             );
             compiler
                 .problems
