@@ -169,3 +169,10 @@ pub(crate) fn to_xml(name: &str, value: &Value) -> XmlElement {
 
     element
 }
+
+/// Whether an XML element with this name wraps the items of a list.
+pub(crate) fn is_list_element(name: &str) -> bool {
+    LISTS
+        .iter()
+        .any(|(list, _)| list.eq_ignore_ascii_case(name))
+}

@@ -13,7 +13,7 @@ use crate::compile::BundleCompiler;
 use crate::directory::ClientDirectory;
 use crate::entity::{AppCredential, DeveloperApp};
 use crate::message::HttpMessage;
-use crate::organization::documents::{app_json, developer_json, to_xml};
+use crate::organization::documents::{app_json, developer_json, is_list_element, to_xml};
 use crate::template::escape_xml;
 use crate::variable::{FlowState, VariableId};
 
@@ -146,6 +146,7 @@ impl AccessEntity {
                 .filter_map(|name| key[name].as_str())
             {
                 state.mask_in_trace(secret);
+                state.mask_in_trace(&escape_xml(secret));
             }
         }
 
@@ -259,10 +260,13 @@ impl EntityQuery {
     }
 }
 
-/// Sets a variable for each text in the element. Elements with the same name get numbers, from 0.
+/// Sets a variable for the element and each descendant: the text of a leaf, or the XML of an inner
+/// node. Elements with the same name get numbers, from 0.
 fn set_children(name: &str, element: &XmlElement, state: &mut FlowState) {
-    if element.children.is_empty() {
+    if element.children.is_empty() && !is_list_element(&element.name) {
         state.set_named(name, element.text.as_str());
+    } else if state.may_be_read(name) {
+        state.set_named(name, render_xml(element));
     }
 
     let mut sibling_index = 0;

@@ -237,10 +237,15 @@ impl FlowState {
 
     /// Sets a variable, if a step of the proxy may read it.
     pub fn set_named(&mut self, name: &str, value: impl Into<FlowValue>) {
-        if self.names.computes_names || self.names.find(name).is_some() {
+        if self.may_be_read(name) {
             // The error is ignored, because only a header can refuse a value.
             let _ = self.write_named(name, Some(value.into()));
         }
+    }
+
+    /// Whether a step of the proxy may read the variable with this name.
+    pub(crate) fn may_be_read(&self, name: &str) -> bool {
+        self.names.computes_names || self.names.find(name).is_some()
     }
 
     /// Returns the value of a variable without recording the access in the trace.

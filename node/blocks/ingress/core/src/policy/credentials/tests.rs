@@ -201,6 +201,31 @@ fn access_entity_shows_profiles_and_a_trace_hides_their_secrets() {
     }
 }
 
+#[test]
+fn an_inner_node_of_an_entity_is_xml_that_other_policies_read() {
+    let ingress = TestIngress::default().with_clients(&clients("").replace("s3cret", "s3c&ret"));
+    let proxy = TestBundle::new(&[
+        "<AccessEntity name='P'><EntityType value='app'/>\
+         <EntityIdentifier ref='request.header.app' type='appname'/></AccessEntity>",
+        "<XMLToJSON name='J'><Source>AccessEntity.ChildNodes.P.App.Credentials</Source>\
+         <OutputVariable>json</OutputVariable><Options/></XMLToJSON>",
+    ])
+    .dump(&[
+        "json",
+        "AccessEntity.ChildNodes.P.App.Name",
+        "AccessEntity.ChildNodes.P.App.Attributes",
+    ])
+    .compile();
+
+    let values = dumped(&ingress.get(&proxy, "/p", &[("app", "till")]), 3);
+    let json: Value = serde_json::from_str(&values[0]).unwrap();
+    assert_eq!(json["Credentials"]["Credential"]["ConsumerKey"], "till-key");
+    assert_eq!(values[1..], ["till", "<Attributes></Attributes>"]);
+
+    let trace = format!("{:?}", ingress.trace(&proxy, "/p", &[("app", "web")]));
+    assert!(!trace.contains("s3c"), "{trace}");
+}
+
 /// An organization with its environment file, as the management API has them.
 #[derive(Default)]
 struct ManagedOrganization {
