@@ -63,12 +63,12 @@ impl DaprForwarder {
         rules::refuse_idempotency_key(name, request.headers().keys())?;
         rules::refuse_idempotency_key(name, query.metadata().map(|(key, _)| key))?;
 
-        // daprd drops extra slashes, and would read another secret than the checked one.
-        let path = request.uri().path().to_owned();
-        let has_extra_slash = path.contains("//") || path.ends_with('/');
-        if matches!(access, ComponentAccess::Secret(_)) && has_extra_slash {
-            return Err(ambiguous_path());
-        }
+        let path = request.uri().path();
+        let path = if let ComponentAccess::Secret(_) = access {
+            exact_secret_path(path)?
+        } else {
+            path.to_owned()
+        };
 
         let response = self.send_http(name, path, request).await?;
         let scopes = &resources.configuration.secrets;
@@ -124,6 +124,15 @@ impl DaprForwarder {
     }
 }
 
+/// Returns the path at which daprd reads exactly the secret that the node has checked. daprd drops
+/// extra slashes, and takes a `+` for a space.
+fn exact_secret_path(path: &str) -> Result<String, ApiError> {
+    if path.contains("//") || path.ends_with('/') {
+        return Err(ambiguous_path());
+    }
+    Ok(path.replace('+', "%2B"))
+}
+
 /// Refuses `.` and `..`, also in escaped form: Go decodes all escapes of a path that has a
 /// character such as `|`.
 fn refuse_dot_segments(path: &str) -> Result<(), ApiError> {
@@ -143,6 +152,13 @@ fn ambiguous_path() -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_path_of_a_secret_has_one_reading() {
+        assert_eq!(exact_secret_path("/vault/a+b").unwrap(), "/vault/a%2Bb");
+        assert!(exact_secret_path("/vault//a").is_err());
+        assert!(exact_secret_path("/vault/bulk/").is_err());
+    }
 
     #[test]
     fn a_path_cannot_leave_its_component() {
