@@ -82,6 +82,19 @@ async fn an_instance_ends_with_its_connection_or_its_node_unless_its_client_conn
         found["serviceInfo"]["hosts"].as_array().map(Vec::len),
         Some(2)
     );
+
+    let listener = "/nacos/v1/cs/configs/listener?Listening-Configs=k%02g%02%01";
+    eventually(TIMEOUT * 2, "a long poll is sent away, too", async || {
+        let poll = request(([127, 0, 0, 1], ports[other]).into(), "POST", listener);
+        (poll
+            .header("Long-Pulling-Timeout", "600")
+            .send()
+            .await
+            .status
+            == 503)
+            .then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

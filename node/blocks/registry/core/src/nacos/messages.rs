@@ -361,7 +361,7 @@ impl NacosRefusal {
         self.code >= 500
     }
 
-    /// Creates the refusal for a client or a node that has reached a limit.
+    /// Creates the refusal for a client or a node that has reached a limit, or cannot serve now.
     pub fn over_limit(message: impl Into<String>) -> Self {
         Self {
             code: Self::OVER_LIMIT,

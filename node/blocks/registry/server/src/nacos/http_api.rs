@@ -8,7 +8,7 @@ use callboard_registry_core::nacos::{NacosEndpoint, NacosHttpCall, NacosLoginCac
 use callboard_registry_core::{HandlerResponse, RegistryRequest, Verb};
 use http::StatusCode;
 use parking_lot::Mutex;
-use tokio::time::timeout_at;
+use tokio::time::sleep_until;
 
 use super::session::SessionParts;
 use crate::subscribers::PendingPushes;
@@ -102,21 +102,31 @@ impl NacosHttpApi {
 
         loop {
             let response = self.run(call, request.clone()).await?;
-            if !response.body.is_empty() || clock::runtime() >= deadline {
+            if !response.body.is_empty() || call.wait.is_zero() {
                 return Ok(response);
             }
 
-            let change = timeout_at(deadline, pending.take());
-            let Some(Ok(_)) = self
-                .parts
-                .context
-                .shutdown
-                .run_until_cancelled(change)
-                .await
-            else {
-                return Ok(response);
-            };
+            // A listener stays with its node until it gets an error.
+            tokio::select! {
+                biased;
+                () = self.parts.context.shutdown.cancelled() => {
+                    return Err(NacosRefusal::over_limit("this node is stopping"));
+                }
+                () = sleep_until(deadline) => return self.check_current().await.map(|()| response),
+                _ = pending.take() => {}
+            }
         }
+    }
+
+    /// Fails if this node is cut off from the leader, and so may have missed a change.
+    async fn check_current(&self) -> Result<(), NacosRefusal> {
+        let router = &self.parts.router;
+        if router.readiness.is_stale() && !router.leader.catch_up().await {
+            return Err(NacosRefusal::over_limit(
+                "the registry has no leader that can be reached",
+            ));
+        }
+        Ok(())
     }
 
     async fn run(
