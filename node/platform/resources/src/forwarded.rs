@@ -5,12 +5,13 @@
 //! route would be unknown, and a misspelled name would leave the real Component built in.
 
 use callboard_dapr::pubsub::component::PubsubComponent;
+use callboard_dapr::pubsub::subscription::entry_paths;
 
 use crate::document::{ComponentSpec, ResourceDocument, ResourceReader};
 use crate::error::IgnoreReason;
 use crate::secrets::SecretStores;
 use crate::store::StateOutbox;
-use crate::{pubsub, store};
+use crate::{binding, pubsub, store};
 
 /// Why a subscription for actors is refused on a forwarded Component, and what to do.
 pub const FORWARDED_ACTOR_ADVICE: &str =
@@ -67,6 +68,55 @@ impl ForwardedComponent {
         }
         Ok(component)
     }
+}
+
+/// Returns the routes at which daprd delivers events because of the document `text`.
+///
+/// daprd also uses documents that the node drops: for an expression that the node cannot compile,
+/// for misplaced scopes, or for `spec.components.deny`. So none of these checks applies here.
+///
+/// # Errors
+///
+/// The route of an input binding is not in the file. daprd has its own variables and secrets, so
+/// the node cannot resolve a reference.
+pub(crate) fn callback_routes(
+    text: &str,
+    reader: ResourceReader<'_>,
+) -> Result<Vec<String>, String> {
+    if reader.forwarded.is_empty() {
+        return Ok(Vec::new());
+    }
+    let parsed = ResourceDocument::parse_configuration(text).ok().flatten();
+    let Some(document) = parsed.filter(|document| document.is_for(reader)) else {
+        return Ok(Vec::new());
+    };
+
+    if document.kind == "Subscription" {
+        let spec: serde_json::Value = document.spec().unwrap_or_default();
+        return Ok(entry_paths(&spec));
+    }
+
+    let is_binding = is_forwarded(&document, reader)
+        && document
+            .spec_type()
+            .is_some_and(|kind| kind.starts_with(binding::TYPE_PREFIX));
+    let Some(route) = binding::input_route(&document).filter(|_| is_binding) else {
+        return Ok(Vec::new());
+    };
+
+    let name = document.metadata.name.clone();
+    let spec: ComponentSpec = document.spec()?;
+    let is_reference = spec
+        .settings()
+        .filter(|item| item.name.eq_ignore_ascii_case("route"))
+        .any(|item| item.value.secret().is_some() || item.value.variable().is_some());
+    if is_reference {
+        return Err(format!(
+            "write the route of the forwarded Component {name:?} as a value: the node must know \
+             it to close it to the ingress"
+        ));
+    }
+    Ok(vec![route])
 }
 
 /// Whether `--forward-components` names the document.

@@ -68,8 +68,8 @@ pub struct Resources {
     pub bindings: Vec<BindingComponent>,
     /// The types of all other bindings, by name. The error of a call names the type.
     pub unsupported_bindings: BTreeMap<String, String>,
-    /// The routes of unsupported and forwarded bindings that may be input bindings. The node
-    /// sends them no events, but the app has handlers there.
+    /// The routes of unsupported bindings that may be input bindings, and those at which a daprd
+    /// may deliver events. The app has handlers there, even if the node sends them nothing.
     pub unsupported_routes: Vec<String>,
     /// The Components that a daprd serves for this app, by name.
     pub forwarded: BTreeMap<String, ForwardedComponent>,
@@ -356,6 +356,7 @@ impl Resources {
             may_define_pubsub: names_pubsubs,
             secret_stores,
             component_names,
+            forwarded_routes,
         } = found;
         if let Some(name) = reader
             .forwarded
@@ -382,6 +383,7 @@ impl Resources {
                 .push(Arc::new(PubsubComponent::default_for_app(reader.app_id)));
         }
 
+        resources.unsupported_routes = forwarded_routes;
         resources.texts.extend(texts);
         resources.files = files;
 
@@ -553,13 +555,6 @@ impl Resources {
                 )?));
             }
             "Component" if forwarded::is_forwarded(&document, reader) => {
-                if document
-                    .spec_type()
-                    .is_some_and(|kind| kind.starts_with(binding::TYPE_PREFIX))
-                {
-                    self.unsupported_routes
-                        .extend(binding::input_route(&document));
-                }
                 let component =
                     ForwardedComponent::from_document(document, reader, secrets, &self.uuid)?;
                 self.forwarded.insert(name, component);

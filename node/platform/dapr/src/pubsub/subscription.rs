@@ -228,8 +228,9 @@ pub fn read_list(
     Ok(entries.into_iter().flatten().map(read).collect())
 }
 
-/// Returns the routes in an entry of an app's list, whatever errors the entry has.
-fn entry_paths(entry: &Value) -> Vec<String> {
+/// Returns the routes in an entry of an app's list or in the `spec` of a Subscription, whatever
+/// errors it has.
+pub fn entry_paths(entry: &Value) -> Vec<String> {
     let rules = entry["routes"]["rules"]
         .as_array()
         .into_iter()

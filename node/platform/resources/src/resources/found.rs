@@ -10,7 +10,7 @@ use crate::document::{ResourceDocument, ResourceReader, WORKFLOW_POLICY};
 use crate::error::{Error, IgnoreReason, IgnoredResource};
 use crate::files::ResourceFiles;
 use crate::workflow::access::{self, WorkflowAccessList};
-use crate::{document, pubsub, secrets, store};
+use crate::{document, forwarded, pubsub, secrets, store};
 
 /// The kinds of resources that have an effect in a resource directory. Only these need unique
 /// names.
@@ -36,6 +36,8 @@ pub(super) struct FoundDocuments {
     pub secret_stores: BTreeSet<String>,
     /// The names of all Components, also of those for other apps.
     pub component_names: BTreeSet<String>,
+    /// The routes at which a daprd may deliver events.
+    pub forwarded_routes: Vec<String>,
 }
 
 impl FoundDocuments {
@@ -46,6 +48,10 @@ impl FoundDocuments {
         reader: ResourceReader<'_>,
     ) -> Result<(), Error> {
         for text in document::split(text) {
+            let routes = forwarded::callback_routes(text, reader)
+                .map_err(|reason| Error::WithoutEffect(format!("{}: {reason}", path.display())))?;
+            self.forwarded_routes.extend(routes);
+
             match ResourceDocument::parse(text) {
                 Ok(Some(other))
                     if other.kind != WORKFLOW_POLICY && access::is_mentioned_in(text) =>

@@ -493,20 +493,58 @@ fn each_state_store_is_the_built_in_one_except_a_second_one_for_actors() {
     );
 }
 
+/// Reads a file with `--forward-components=db`.
+fn read_forwarded(text: String) -> Result<(Resources, Vec<IgnoredResource>), Error> {
+    let files = ResourceFiles {
+        resources: vec![("a.yaml".into(), text)],
+        ..ResourceFiles::default()
+    };
+    let reader = ResourceReader {
+        forwarded: &["db".to_owned()],
+        ..READER
+    };
+    Resources::from_files(files, reader, &crate::read_text, None)
+}
+
+#[test]
+fn the_routes_of_daprd_are_known_even_if_the_node_drops_their_documents() {
+    let routes = |rest: &str| {
+        let binding = "kind: Component\nmetadata: {name: db}\nspec:\n  type: bindings.kafka";
+        read_forwarded(format!("{binding}\n{rest}")).map(|(found, _)| found.unsupported_routes)
+    };
+
+    assert_eq!(
+        routes("  metadata: [{name: route, value: /in}]").unwrap(),
+        ["/in"]
+    );
+    assert_eq!(routes("  scopes: [other]").unwrap(), ["db"]);
+    assert!(routes("scopes: [other]").unwrap().is_empty());
+    for fields in [
+        "routes: {rules: [{match: 'unknown(event)', path: /paid}]}",
+        "route: /paid, scopes: [other]",
+        "route: /paid, scope: [other]",
+    ] {
+        let subscription = format!(
+            "---\nkind: Subscription\nmetadata: {{name: s}}\nspec: {{pubsubname: db, topic: t, {fields}}}"
+        );
+        assert_eq!(routes(&subscription).unwrap(), ["db", "/paid"], "{fields}");
+    }
+
+    for reference in ["envRef: ROUTE", "secretKeyRef: {name: route}"] {
+        let refused = routes(&format!("  metadata: [{{name: route, {reference}}}]"));
+        assert!(
+            matches!(refused, Err(Error::WithoutEffect(_))),
+            "{reference}"
+        );
+    }
+}
+
 #[test]
 fn a_forwarded_component_needs_its_file_and_is_not_built_in() {
-    let forwarded = ["db".to_owned()];
     let read = |name: &str, kind: &str| {
-        let text = format!("kind: Component\nmetadata: {{name: {name}}}\nspec: {{type: {kind}}}");
-        let files = ResourceFiles {
-            resources: vec![("a.yaml".into(), text)],
-            ..ResourceFiles::default()
-        };
-        let reader = ResourceReader {
-            forwarded: &forwarded,
-            ..READER
-        };
-        Resources::from_files(files, reader, &crate::read_text, None)
+        read_forwarded(format!(
+            "kind: Component\nmetadata: {{name: {name}}}\nspec: {{type: {kind}}}"
+        ))
     };
 
     let (resources, _) = read("db", "state.redis").unwrap();
