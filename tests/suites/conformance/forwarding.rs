@@ -44,6 +44,11 @@ async fn start_endpoint(app: &App) -> Node {
         component("hook", "bindings.http", &[("url", &url)]),
         component("locks", "lock.redis", &[]),
         component("flags", "configuration.redis", &[]),
+        document(
+            "Subscription",
+            "unshared",
+            json!({"pubsubname": "bus", "topic": "unshared", "route": "/unshared"}),
+        ),
     ];
     Setup::new("billing")
         .app(app)
@@ -269,6 +274,12 @@ async fn the_rules_of_the_node_apply_before_a_call_is_forwarded() {
         .ready()
         .await;
 
+    // The endpoint has another app id. The problem also shows that its routes have been read.
+    eventually(TIMEOUT, "a problem", async || {
+        node.find_problem("forwarding-mismatch").await
+    })
+    .await;
+
     let key = "callboard-idempotency-key";
     let upsert =
         json!({"operations": [{"operation": "upsert", "request": {"key": "k", "value": 1}}]});
@@ -312,6 +323,7 @@ async fn the_rules_of_the_node_apply_before_a_call_is_forwarded() {
         (node.get(&by_url), 500, "may not be called"),
         (request(ingress, "POST", "/shop/orders"), 403, ""),
         (request(ingress, "POST", "/shop/input"), 403, ""),
+        (request(ingress, "POST", "/shop/unshared"), 403, ""),
     ] {
         let text = call.send().await.expect(status).text();
         assert!(text.contains(part), "{text}");

@@ -26,7 +26,8 @@ use http::header::HOST;
 use http::{HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
 use tokio::sync::watch;
 
-use crate::problems::FORWARDING_FAILED;
+use crate::metadata::{ExpectedDaprd, subscription_routes};
+use crate::problems::{FORWARDING_FAILED, FORWARDING_MISMATCH};
 
 /// The Component or app for which a node has forwarded the call. A mere flag would not do: an
 /// invoked app may copy its request's headers into a call for another name.
@@ -47,6 +48,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(15);
 const START_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_METADATA_BYTES: u64 = 4 << 20;
 
 /// Forwards calls to the daprd of `--forward-to`.
 pub struct DaprForwarder {
@@ -223,12 +225,34 @@ impl DaprForwarder {
     async fn probe(&self) -> Result<StatusCode, SendError> {
         let mut request = Request::new(Body::empty());
         *request.uri_mut() = Uri::from_static("/v1.0/metadata");
-        let status = self
+        let response = self
             .exchange(ApiProtocol::Http, request, PROBE_TIMEOUT)
-            .await?
-            .status();
+            .await?;
+        let status = response.status();
+
+        // daprd's Configuration may deny the metadata, which is no failure.
+        let body = response.into_body().collect(MAX_METADATA_BYTES);
+        if status == StatusCode::OK
+            && let Ok(Ok(json)) = tokio::time::timeout(PROBE_TIMEOUT, body).await
+            && let Ok(metadata) = serde_json::from_slice(&json)
+        {
+            self.on_metadata(&metadata);
+        }
+
         self.grpc.ensure_connected().await?;
         Ok(status)
+    }
+
+    fn on_metadata(&self, metadata: &serde_json::Value) {
+        let routes = subscription_routes(metadata);
+        self.node.app.callback_routes().set_forwarded(routes);
+
+        let resources = self.node.resources.current();
+        let problems = ExpectedDaprd::new(&self.node.config, &resources).compare(metadata);
+        self.node
+            .tasks
+            .problems()
+            .set(FORWARDING_MISMATCH, problems);
     }
 }
 

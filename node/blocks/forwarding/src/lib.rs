@@ -8,6 +8,7 @@
 //!   http_calls, grpc_calls   find the name in a call, and forward the call
 //!   rules                    scopes, and the features that daprd lacks
 //!   forwarder                the connections to daprd, and the probe that watches it
+//!   metadata                 compares what daprd reports with the node's settings
 //! ```
 //!
 //! daprd delivers events and input bindings to the app itself, so they do not appear here.
@@ -22,6 +23,7 @@
 mod forwarder;
 mod grpc_calls;
 mod http_calls;
+mod metadata;
 pub mod problems;
 mod rules;
 

@@ -3,4 +3,6 @@
 callboard_base::problem_kinds! {
     /// The daprd of `--forward-to` does not respond, refuses the token, or sends calls back.
     FORWARDING_FAILED = warning("forwarding-failed", 325);
+    /// That daprd has other Components or another app than the node expects, or runs actors or jobs.
+    FORWARDING_MISMATCH = warning("forwarding-mismatch", 326).mergeable();
 }

@@ -52,6 +52,8 @@ pub struct CallbackRoutes {
     declared: Mutex<(Weak<Resources>, Arc<RouteSet>)>,
     /// The routes in the last list of the app.
     listed: watch::Sender<Arc<RouteSet>>,
+    /// The routes of the subscriptions that the daprd of `--forward-to` has last reported.
+    forwarded: Mutex<Arc<RouteSet>>,
     /// The process of the app that external requests may reach, because its list is no longer
     /// awaited.
     settled_process: watch::Sender<Option<u64>>,
@@ -79,6 +81,11 @@ impl CallbackRoutes {
             let previous = std::mem::replace(current, routes.clone());
             previous != routes
         });
+    }
+
+    /// Replaces the routes of daprd's subscriptions, whose files the node may lack.
+    pub fn set_forwarded<'a>(&self, routes: impl IntoIterator<Item = &'a str>) {
+        *self.forwarded.lock() = Arc::new(route_set(routes));
     }
 
     /// Subscribes to the routes in the app's latest list.
@@ -153,6 +160,7 @@ impl CallbackRoutes {
     /// so it counts if there is any route.
     pub(super) fn contains(&self, path: &str, resources: Option<&Arc<Resources>>) -> bool {
         let listed = self.listed.borrow().clone();
+        let forwarded = self.forwarded.lock().clone();
         let declared = resources.map(|resources| self.declared_routes(resources));
 
         let has_path = |routes: Arc<RouteSet>| {
@@ -160,7 +168,7 @@ impl CallbackRoutes {
                 && (path_readings::has_traversal(path)
                     || lookup_keys(path).any(|key| routes.contains(&key)))
         };
-        has_path(listed) || declared.is_some_and(has_path)
+        has_path(listed) || has_path(forwarded) || declared.is_some_and(has_path)
     }
 
     /// Returns the routes of the resource files, and rebuilds the cache if the files have changed.
