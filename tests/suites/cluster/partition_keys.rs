@@ -77,6 +77,16 @@ async fn a_redis_store_finds_imported_values_with_any_partition_key() {
     .await;
     assert_eq!(bulk.json()[0]["data"], "new");
     assert_eq!(node.find_problem("store-layout-kept").await, None);
+
+    // An older export has values under partition keys, and no mark.
+    let export = printed(&node, &["state", "export"]).await;
+    let line = export.lines().find(|line| line.contains("shop||new"));
+    let mut line: Value = serde_json::from_str(line.expect("the value")).expect("JSON");
+    line["store"] = json!("older");
+    line["partitionKey"] = json!("eu");
+    std::fs::write(&file, line.to_string()).expect("write a file");
+    let output = printed(&node, &["import", &file]).await;
+    assert!(output.contains("ignores it in Dapr: older."), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

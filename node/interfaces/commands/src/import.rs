@@ -170,7 +170,7 @@ pub async fn run(
     };
 
     let mut copies = Vec::new();
-    let result = import_sources(&context, &mut target, sources.values(), &mut copies).await;
+    let result = import_sources(&context, &mut target, sources.values(), &mut copies, out).await;
     for copy in copies {
         copy.close().await;
     }
@@ -245,6 +245,7 @@ async fn import_sources(
     target: &mut ImportTarget<'_>,
     sources: impl Iterator<Item = &ImportSource>,
     copies: &mut Vec<StoreCopy>,
+    out: &mut impl Write,
 ) -> anyhow::Result<()> {
     // From now on a signal does not end the process, so that the copies can be removed.
     let shutdown = ShutdownSignal::default();
@@ -275,6 +276,7 @@ async fn import_sources(
         check_layout(context, batch).await?;
     }
     key_uses.claim(context).await?;
+    key_uses.print_unmarked(out)?;
 
     let imported = tokio::select! {
         biased;

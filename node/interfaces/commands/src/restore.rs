@@ -150,13 +150,15 @@ pub async fn run(
     };
     let loader = RowLoader::for_restore(node, run, completed_steps);
     let mut unseen = UnseenNames::new(&selection);
-    let totals = load(rows, loader, &open, &mut unseen)
+    let mut key_uses = SourceKeyUses::default();
+    let totals = load(rows, loader, &open, &mut unseen, &mut key_uses)
         .await
         .context(INCOMPLETE)?;
     let completed: RestoreMark =
         parse_response(client.request(CompleteRestore { run }).await).context(INCOMPLETE)?;
 
     report_outcome(&selection, &totals, &completed, &unseen, out)?;
+    key_uses.print_unmarked(out)?;
     Ok(0)
 }
 
@@ -452,6 +454,7 @@ async fn load(
     mut loader: RowLoader,
     open: &OpenRestore,
     unseen: &mut UnseenNames,
+    key_uses: &mut SourceKeyUses,
 ) -> anyhow::Result<LoadTotals> {
     let mut line = ProgressLine::new();
     for index in 0_usize.. {
@@ -465,6 +468,10 @@ async fn load(
             continue;
         }
 
+        if let BackupRecord::State { actor, key, value } = &row {
+            // This only serves a warning, so too many stores must not stop the restore.
+            let _ = key_uses.add_row(actor, key, &value.value);
+        }
         unseen.mark_seen(&row);
         loader.push(row).await?;
         if index.is_multiple_of(PROGRESS_INTERVAL_ROWS) {

@@ -160,6 +160,7 @@ pub async fn run(
         has_store || !is_by_key,
         "--partition-by-key is for the store {store}, which the source lacks. Give --store"
     );
+    input.keys.key_uses().print_unmarked(out)?;
     if args.dry_run {
         writeln!(out, "This was a dry run: nothing is imported.")?;
         return Ok(0);

@@ -5,6 +5,7 @@
 //! the source are written before its values, so that no app can make the other choice meanwhile.
 
 use std::collections::BTreeSet;
+use std::io::{self, Write};
 
 use anyhow::ensure;
 use bytes::Bytes;
@@ -100,6 +101,26 @@ impl SourceKeyUses {
 
         // The loader keeps a mark that a node has written since the first check.
         check_marks(context, &required).await
+    }
+
+    /// Warns about the stores that have values under partition keys but no mark. They are from a
+    /// version in which every type of store used partition keys.
+    pub fn print_unmarked(&self, out: &mut impl Write) -> io::Result<()> {
+        let names: BTreeSet<_> = self
+            .required_marks()
+            .difference(&self.marks)
+            .map(|(store, _)| printable(&store.store))
+            .collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+
+        writeln!(
+            out,
+            "Warning: these stores have values under a partitionKey, so it stays a part of their \
+             keys, even with a type that ignores it in Dapr: {}. See `callboard help state-stores`.",
+            Vec::from_iter(names).join(", ")
+        )
     }
 
     fn required_marks(&self) -> BTreeSet<(StateBucket, PartitionKeyUse)> {
@@ -218,5 +239,9 @@ mod tests {
             (bucket("redis", ""), PartitionKeyUse::Ignored),
         ];
         assert_eq!(uses.required_marks(), BTreeSet::from(expected));
+
+        let mut warning = Vec::new();
+        uses.print_unmarked(&mut warning).unwrap();
+        assert!(String::from_utf8(warning).unwrap().contains("Dapr: old. "));
     }
 }
