@@ -18,6 +18,7 @@ use crate::json;
 use crate::keys::{RowKey, decode_parts};
 use crate::model::{CONNECTION, MicroServiceInstance, PERSISTENT};
 use crate::response::{Failure, Handled, HandlerResponse};
+use crate::tenant::Tenant;
 
 const HEARTBEAT_ACCEPTED: u32 = 10_200;
 /// The code that makes a client register again.
@@ -44,11 +45,20 @@ pub fn register(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::empty())
 }
 
-/// `POST heartbeats/{application}/{name}`: renews the lease, and changes no row. If the instance
+/// `POST heartbeats/{application}/{name}`: renews the lease, and makes the instance healthy. If it
 /// is gone, a complete heartbeat registers it again, on which Node's client relies.
 pub fn heartbeat(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let code = if let Some(row) = stored_row(call, draft)? {
         draft.renew_lease(&call.tenant.instance(&row.service_id, &row.instance_id));
+        // Version 1 of Go's client registers with `healthy=false` by default.
+        if row
+            .properties
+            .get(CONNECTION)
+            .is_some_and(|connection| connection == WITH_HEARTBEATS)
+        {
+            let is_healthy = true;
+            set_health(&call.tenant, row, is_healthy, draft);
+        }
         HEARTBEAT_ACCEPTED
     } else if read_body::<NacosInstance>(call)?.is_complete {
         register(call, draft)?;
@@ -109,31 +119,38 @@ pub fn deregister(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::empty())
 }
 
-/// Records the result of a health check of the persistent instance with this row key. It writes
-/// only if the health has changed, and leaves a disabled instance as it is.
+/// Records the result of a health check of the persistent instance with this row key.
 ///
 /// # Errors
 ///
 /// [`Failure::Corrupt`]: the stored row cannot be read.
 pub fn record_health(key: &Bytes, is_healthy: bool, draft: &mut Draft<'_>) -> Result<(), Failure> {
     let row_key = RowKey::<MicroServiceInstance>::from_bytes(key.clone());
-    if let Some(mut row) = draft
-        .get(&row_key)?
-        .filter(MicroServiceInstance::is_persistent)
-        && let Some(mut instance) = NacosInstance::from_row(row.clone(), "")
+    if let Some(row) = draft.get(&row_key)?
+        && row.is_persistent()
         && let Some(domain) = decode_parts(key).first()
+    {
+        set_health(&tenant_for_domain(domain), row, is_healthy, draft);
+    }
+    Ok(())
+}
+
+/// Writes the row only if its health changes. A disabled instance stays as it is.
+fn set_health(
+    tenant: &Tenant,
+    mut row: MicroServiceInstance,
+    is_healthy: bool,
+    draft: &mut Draft<'_>,
+) {
+    if let Some(mut instance) = NacosInstance::from_row(row.clone(), "")
         && instance.enabled
         && instance.healthy != is_healthy
     {
         instance.healthy = is_healthy;
         instance.status().clone_into(&mut row.status);
-        draft.put(&row_key, &row);
-        draft.put(
-            &tenant_for_domain(domain).instance_change(&row.service_id),
-            &(),
-        );
+        draft.put(&tenant.instance(&row.service_id, &row.instance_id), &row);
+        draft.put(&tenant.instance_change(&row.service_id), &());
     }
-    Ok(())
 }
 
 fn stored_row(

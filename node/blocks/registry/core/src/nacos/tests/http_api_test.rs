@@ -147,6 +147,17 @@ fn an_ephemeral_instance_lasts_while_it_sends_heartbeats() {
 }
 
 #[test]
+fn a_heartbeat_makes_only_an_ephemeral_instance_healthy() {
+    for is_ephemeral in [true, false] {
+        let mut client = MessageSender::default();
+        let line = format!("POST v1/ns/instance?healthy=false&ephemeral={is_ephemeral}");
+        client.text(&line, ADDRESS);
+        client.text("PUT v1/ns/instance/beat", ADDRESS);
+        assert_eq!(client.hosts(stock())[0]["healthy"], is_ephemeral);
+    }
+}
+
+#[test]
 fn a_persistent_instance_never_expires_until_it_becomes_ephemeral() {
     let mut client = MessageSender::default();
     client.text("POST v1/ns/instance", ADDRESS);
