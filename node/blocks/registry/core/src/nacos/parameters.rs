@@ -22,6 +22,10 @@ impl NacosParameters {
     pub fn read(request: &RegistryRequest) -> Result<Self, RegistryError> {
         let mut parameters = Self(BTreeMap::new());
         for (name, value) in &request.query {
+            // The query has been decoded already, with this character for each invalid byte.
+            if name == "content" && value.contains(char::REPLACEMENT_CHARACTER) {
+                return Err(RegistryError::invalid("the content must be text in UTF-8"));
+            }
             parameters.add(name, value.clone())?;
         }
 
