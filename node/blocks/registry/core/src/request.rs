@@ -96,7 +96,7 @@ impl RegistryRequest {
             headers.entry(HOST).or_insert(host);
         }
 
-        let path = uri
+        let path: Vec<String> = uri
             .path()
             .trim_matches('/')
             .split('/')
@@ -104,8 +104,15 @@ impl RegistryRequest {
             .collect();
         let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned();
 
+        // Scripts wait for Nacos with `wget --spider`, which sends `HEAD`.
+        let verb = if method == Method::HEAD && path[0] == "nacos" {
+            Some(Verb::Get)
+        } else {
+            Verb::from_method(method)
+        };
+
         Self {
-            verb: Verb::from_method(method),
+            verb,
             path,
             query: query.collect(),
             headers,

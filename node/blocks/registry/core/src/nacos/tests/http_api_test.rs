@@ -158,6 +158,13 @@ fn a_heartbeat_makes_only_an_ephemeral_instance_healthy() {
 }
 
 #[test]
+fn readiness_can_be_checked_with_head() {
+    let mut client = MessageSender::default();
+    let request = client.http_request("HEAD v1/console/health/readiness", "");
+    assert_eq!(client.http.registry.run(&request).0.status, 200);
+}
+
+#[test]
 fn a_persistent_instance_never_expires_until_it_becomes_ephemeral() {
     let mut client = MessageSender::default();
     client.text("POST v1/ns/instance", ADDRESS);
