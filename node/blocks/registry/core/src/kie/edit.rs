@@ -174,6 +174,22 @@ impl DomainEditor<'_, '_> {
         self.store(created, Vec::new())
     }
 
+    /// Replaces `stored`, which keeps its priority. Without it, creates an enabled value.
+    pub fn upsert(
+        &mut self,
+        stored: Option<ConfigRow>,
+        new: NewConfigValue,
+    ) -> Result<ConfigValue, Failure> {
+        if let Some(stored) = stored {
+            let priority = stored.shown.priority;
+            return Ok(self.replace(stored, NewConfigValue { priority, ..new }));
+        }
+
+        self.check_quota()?;
+        let status = "enabled".to_owned();
+        Ok(self.create(NewConfigValue { status, ..new }))
+    }
+
     /// Replaces the content of a value with that of `new`, even if its text is empty.
     pub fn replace(&mut self, stored: ConfigRow, new: NewConfigValue) -> ConfigValue {
         let ConfigRow {

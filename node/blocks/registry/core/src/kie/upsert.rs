@@ -90,17 +90,7 @@ fn upsert(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         labels,
         ..NewConfigValue::default()
     };
-    edit(call, draft, |editor| match stored {
-        Some(stored) => {
-            let priority = stored.shown.priority;
-            Ok(editor.replace(stored, NewConfigValue { priority, ..new }))
-        }
-        None => {
-            editor.check_quota()?;
-            let status = "enabled".to_owned();
-            Ok(editor.create(NewConfigValue { status, ..new }))
-        }
-    })?;
+    edit(call, draft, |editor| editor.upsert(stored, new))?;
     Ok(HandlerResponse::empty())
 }
 

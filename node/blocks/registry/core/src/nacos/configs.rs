@@ -140,16 +140,7 @@ pub(super) fn publish(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         .into());
     }
 
-    edit(call, draft, |editor| match stored {
-        Some(stored) => {
-            let priority = stored.shown.priority;
-            Ok(editor.replace(stored, NewConfigValue { priority, ..new }))
-        }
-        None => {
-            editor.check_quota()?;
-            Ok(editor.create(new))
-        }
-    })?;
+    edit(call, draft, |editor| editor.upsert(stored, new))?;
     Ok(HandlerResponse::json_text("{}"))
 }
 
