@@ -19,6 +19,7 @@ use crate::kie::error::{KieError, KieErrorCode};
 use crate::kie::input::{TEXT_TYPES, check_value};
 use crate::kie::model::{ConfigRow, ConfigValue, NewConfigValue};
 use crate::kie::overview::value_id;
+use crate::kie::syntax::infer_type;
 use crate::kie::texts::with_texts;
 use crate::response::{Failure, Handled, HandlerResponse};
 use crate::tenant::Tenant;
@@ -127,6 +128,8 @@ pub(super) fn publish(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let stored = draft.get(&call.tenant.config_value(&id_in_path(call)))?;
     if stored.is_some() {
         check_update(call, "config", draft)?;
+    } else if option("type").is_none() {
+        new.value_type = infer_type(&new.key, "").unwrap_or_default().to_owned();
     }
     if !body.cas_md5.is_empty()
         && enabled_values(stored.clone(), &call.tenant, draft)?

@@ -165,6 +165,23 @@ fn readiness_can_be_checked_with_head() {
 }
 
 #[test]
+fn a_new_configuration_without_a_type_gets_that_of_its_name() {
+    let mut client = MessageSender::default();
+    for (id, given, stored) in [
+        ("a.yml", "", "yaml"),
+        ("b.yml", "text", "text"),
+        ("b.yml", "", "text"),
+    ] {
+        client.text(
+            "POST v1/cs/configs",
+            &format!("dataId={id}&content=a&type={given}"),
+        );
+        let config = client.send("ConfigQuery", json!({"dataId": id}));
+        assert_eq!(config["contentType"], stored, "{id}");
+    }
+}
+
+#[test]
 fn a_persistent_instance_never_expires_until_it_becomes_ephemeral() {
     let mut client = MessageSender::default();
     client.text("POST v1/ns/instance", ADDRESS);
