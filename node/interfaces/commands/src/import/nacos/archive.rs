@@ -18,6 +18,8 @@ use crate::table::printable;
 const METADATA: &str = ".metadata.yml";
 /// The maximum size of one unpacked file.
 const MAX_FILE_BYTES: u64 = 32 << 20;
+/// The maximum number of YAML events in the metadata. A configuration has about twelve.
+const MAX_METADATA_EVENTS: usize = 16 * MAX_CONFIGS;
 
 #[derive(Deserialize)]
 struct ExportMetadata {
@@ -62,7 +64,7 @@ pub fn read(zip: impl Read + Seek, namespace: &str) -> anyhow::Result<ConfigInve
     let mut types = BTreeMap::new();
     if let Some(index) = metadata_index {
         let text = unpack(archive.by_index(index)?).context(METADATA)?;
-        let ExportMetadata { metadata } = serde_yaml_ng::from_slice(&text).context(METADATA)?;
+        let ExportMetadata { metadata } = parse_metadata(&text).context(METADATA)?;
         for config in metadata {
             let name = SourceConfigName::new(namespace, &config.group, &config.data_id);
             types.insert(name, config.value_type);
@@ -92,6 +94,22 @@ pub fn read(zip: impl Read + Seek, namespace: &str) -> anyhow::Result<ConfigInve
         ));
     }
     Ok(inventory)
+}
+
+/// Refuses aliases, which Nacos does not write: they could multiply the size of the text.
+fn parse_metadata(text: &[u8]) -> anyhow::Result<ExportMetadata> {
+    let options = serde_saphyr::options! {
+        with_snippet: false,
+        budget: serde_saphyr::budget! {
+            max_aliases: 0,
+            max_events: MAX_METADATA_EVENTS,
+            max_nodes: MAX_METADATA_EVENTS,
+        },
+    };
+    Ok(serde_saphyr::from_str_with_options(
+        str::from_utf8(text)?,
+        options,
+    )?)
 }
 
 fn unpack(file: impl Read) -> anyhow::Result<Vec<u8>> {

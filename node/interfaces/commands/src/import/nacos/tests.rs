@@ -12,12 +12,16 @@ use super::inventory::ConfigInventory;
 use super::{archive, server};
 
 fn read_zip(files: &[(&str, &[u8])]) -> ConfigInventory {
+    try_read_zip(files).unwrap()
+}
+
+fn try_read_zip(files: &[(&str, &[u8])]) -> anyhow::Result<ConfigInventory> {
     let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
     for (path, content) in files {
         zip.start_file(*path, SimpleFileOptions::default()).unwrap();
         zip.write_all(content).unwrap();
     }
-    archive::read(zip.finish().unwrap(), "dev").unwrap()
+    archive::read(zip.finish().unwrap(), "dev")
 }
 
 fn lines(inventory: &ConfigInventory) -> Vec<String> {
@@ -53,6 +57,18 @@ fn a_new_export_has_the_types_of_its_metadata() {
     let inventory = read_zip(&[("G/rules", b"[]"), (".metadata.yml", metadata)]);
     assert_eq!(lines(&inventory), ["dev/G/rules json []"]);
     assert!(inventory.errors.is_empty());
+}
+
+#[test]
+fn metadata_with_aliases_or_deep_nesting_are_refused() {
+    let nested = format!(
+        "metadata: []\nx: {}{}",
+        "[".repeat(1_000),
+        "]".repeat(1_000)
+    );
+    for metadata in ["metadata: [{dataId: &a a, group: *a}]", &nested] {
+        assert!(try_read_zip(&[(".metadata.yml", metadata.as_bytes())]).is_err());
+    }
 }
 
 #[test]
