@@ -29,6 +29,14 @@ impl NacosParameters {
             parameters.add(name, value.clone())?;
         }
 
+        // A multipart body begins with its boundary. Any `&name=` in a part would be a parameter.
+        if request.body.starts_with(b"--") {
+            return Err(RegistryError::invalid(
+                "multipart forms are not supported: send a URL-encoded one, or give a zip to \
+                 `callboard import`",
+            ));
+        }
+
         // Lossy decoding would store a corrupt configuration.
         let not_utf8 = |_| RegistryError::invalid("a form must be text in UTF-8");
         let form = str::from_utf8(&request.body).map_err(not_utf8)?;

@@ -333,6 +333,11 @@ fn an_invalid_or_unsupported_request_changes_nothing() {
     for (line, form, reason) in [
         ("DELETE v1/cs/configs", "dataId=k&beta=true", "beta"),
         ("POST v1/cs/configs", "dataId=k", "content"),
+        (
+            "POST v1/cs/configs?dataId=k",
+            "--b\r\nContent-Disposition: form-data; name=content\r\n\r\nx&content=y\r\n--b--",
+            "multipart",
+        ),
         ("POST v1/cs/configs?content=%C4%E3", "dataId=k", "UTF-8"),
         ("POST v1/cs/configs", "dataId=k&content=%E4", "UTF-8"),
         (
