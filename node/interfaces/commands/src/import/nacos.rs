@@ -63,6 +63,10 @@ pub async fn run(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let namespace = args.take_nacos_namespace()?;
+    if let Some(id) = &namespace {
+        inventory::check_namespace(id).context("--namespace")?;
+    }
+
     let inventory = match source {
         NacosSource::Archive(path) => File::open(path)
             .map_err(anyhow::Error::from)

@@ -101,11 +101,7 @@ impl ConfigInventory {
 
     fn check(&self, name: &SourceConfigName, content: Vec<u8>) -> anyhow::Result<String> {
         ensure!(!self.configs.contains_key(name), "the source has it twice");
-        let is_id_char = |letter: char| letter.is_ascii_alphanumeric() || "_-.".contains(letter);
-        ensure!(
-            name.namespace.chars().all(is_id_char),
-            "the id of a namespace has only ASCII letters, digits and '_-.'"
-        );
+        check_namespace(&name.namespace)?;
         // Nacos exports these decrypted, and here they would be stored and served as plain text.
         ensure!(
             !name.data_id.starts_with("cipher-"),
@@ -118,4 +114,14 @@ impl ConfigInventory {
             .map_err(anyhow::Error::msg)?;
         Ok(content)
     }
+}
+
+/// Fails unless clients of Nacos can use `id` as their namespace.
+pub fn check_namespace(id: &str) -> anyhow::Result<()> {
+    let is_id_char = |letter: char| letter.is_ascii_alphanumeric() || "_-.".contains(letter);
+    ensure!(
+        id.chars().all(is_id_char),
+        "the id of a namespace has only ASCII letters, digits and '_-.'"
+    );
+    Ok(())
 }

@@ -2,14 +2,15 @@
 
 use std::io::{Cursor, Write};
 
+use callboard_os::env::ProcessEnv;
+use callboard_os::program_name::ProgramName;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
 
-use super::inventory::ConfigInventory;
-use super::{archive, server};
+use super::*;
 
 fn read_zip(files: &[(&str, &[u8])]) -> ConfigInventory {
     try_read_zip(files).unwrap()
@@ -191,4 +192,17 @@ async fn nacos_3_is_asked_for_each_content() {
     ];
     let inventory = read_server("v3/auth/user/login", &routes).await.unwrap();
     assert_eq!(lines(&inventory), ["public/G/a json []"]);
+}
+
+#[tokio::test]
+async fn an_invalid_namespace_is_refused_before_the_source_is_read() {
+    let command = <ForeignArgs as clap::Args>::augment_args(clap::Command::new("import"));
+    let matches = command.get_matches_from(["import", "--namespace", "my shop"]);
+    let args = clap::FromArgMatches::from_arg_matches(&matches).unwrap();
+    let env = ProcessEnv::from([]);
+    let context = ClientContext::new(&env, ProgramName::Callboard);
+    let source = NacosSource::Archive(Path::new("missing.zip"));
+
+    let result = run(&context, source, args, LoadMode::Keep, &mut Vec::new()).await;
+    assert_eq!(result.unwrap_err().to_string(), "--namespace");
 }
