@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use self::setup::read_token;
-pub use self::setup::{InvokedAs, Setup, binding, document, set_home};
+pub use self::setup::{InvokedAs, Setup, binding, component, document, set_home};
 use crate::binary;
 use crate::http::{Session, TestRequest, TestResponse, request};
 use crate::process::{Descriptors, Process, descriptors, threads};

@@ -417,13 +417,20 @@ pub fn document(kind: &str, name: &str, spec: Value) -> String {
     .to_string()
 }
 
-/// Renders a Component of the type `bindings.<kind>`.
-pub fn binding(name: &str, kind: &str, settings: &[(&str, &str)]) -> String {
-    let setting = |(name, value): &(&str, &str)| serde_json::json!({"name": name, "value": value});
-    let settings: Vec<_> = settings.iter().map(setting).collect();
+/// Renders a Component of the type `kind`, with plain values as its settings.
+pub fn component(name: &str, kind: &str, settings: &[(&str, &str)]) -> String {
+    let settings: Vec<Value> = settings
+        .iter()
+        .map(|(name, value)| serde_json::json!({"name": name, "value": value}))
+        .collect();
     document(
         "Component",
         name,
-        serde_json::json!({"type": format!("bindings.{kind}"), "metadata": settings}),
+        serde_json::json!({"type": kind, "version": "v1", "metadata": settings}),
     )
+}
+
+/// Renders a Component of the type `bindings.<kind>`.
+pub fn binding(name: &str, kind: &str, settings: &[(&str, &str)]) -> String {
+    component(name, &format!("bindings.{kind}"), settings)
 }

@@ -6,24 +6,12 @@ use callboard_tests::app::App;
 use callboard_tests::grpc::runtime::subscribe_topic_events_request_alpha1::SubscribeTopicEventsRequestType;
 use callboard_tests::grpc::{ECHO, client, common, frame, next_frame, runtime, start_echo_app};
 use callboard_tests::http::{TestRequest, request};
-use callboard_tests::node::{Node, Setup, document};
+use callboard_tests::node::{Node, Setup, component, document};
 use callboard_tests::ports;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::json;
 use tokio_stream::StreamExt;
 use tonic::Code;
-
-fn component(name: &str, kind: &str, settings: &[(&str, &str)]) -> String {
-    let settings: Vec<_> = settings
-        .iter()
-        .map(|(name, value)| json!({"name": name, "value": value}))
-        .collect();
-    document(
-        "Component",
-        name,
-        json!({"type": kind, "metadata": settings}),
-    ) + "\n---\n"
-}
 
 fn forwarding(setup: Setup, http: SocketAddr, grpc: SocketAddr, components: &str) -> Setup {
     setup
@@ -52,7 +40,7 @@ async fn start_endpoint(app: &App) -> Node {
     ];
     Setup::new("billing")
         .app(app)
-        .resource("all.yaml", &components.concat())
+        .resource("all.yaml", &components.join("\n---\n"))
         .env("DAPR_API_TOKEN", "of daprd")
         .env("SHOP_open", "1")
         .env("SHOP_closed", "2")
@@ -80,7 +68,7 @@ fn node_before(endpoint: &Node, app: &App) -> Setup {
     let names = "db,bus,vault,hook,locks,flags,theirs";
     forwarding(Setup::default(), endpoint.http(), endpoint.grpc(), names)
         .app(app)
-        .resource("all.yaml", &components.concat())
+        .resource("all.yaml", &components.join("\n---\n"))
         .env("CALLBOARD_FORWARD_API_TOKEN", "of daprd")
 }
 

@@ -6,22 +6,10 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use callboard_tests::app::App;
 use callboard_tests::grpc::client;
 use callboard_tests::grpc::runtime::{ExecuteStateTransactionRequest, UnlockRequest};
-use callboard_tests::node::{Setup, document};
+use callboard_tests::node::{Setup, component};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
-
-fn component(name: &str, kind: &str, settings: &[(&str, &str)]) -> String {
-    let settings: Vec<Value> = settings
-        .iter()
-        .map(|(name, value)| json!({"name": name, "value": value}))
-        .collect();
-    document(
-        "Component",
-        name,
-        json!({"type": kind, "version": "v1", "metadata": settings}),
-    )
-}
 
 /// Each handler has the name of its type.
 fn pipeline(names: &[&str]) -> Value {

@@ -1,23 +1,11 @@
 //! Components, metadata and wildcards that were written for other brokers.
 
 use callboard_tests::app::App;
-use callboard_tests::node::{Setup, document};
+use callboard_tests::node::{Setup, component, document};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use super::{LOCAL, entry, publish, publish_numbers, subscribing_app, with_components};
-
-fn component(name: &str, kind: &str, settings: &[(&str, &str)]) -> String {
-    let settings: Vec<_> = settings
-        .iter()
-        .map(|(name, value)| json!({"name": name, "value": value}))
-        .collect();
-    document(
-        "Component",
-        name,
-        json!({"type": kind, "version": "v1", "metadata": settings}),
-    )
-}
 
 fn with_metadata(mut entry: Value, metadata: Value) -> Value {
     entry["metadata"] = metadata;
