@@ -8,20 +8,30 @@ use callboard_os::own_files::{OwnFiles, is_yaml};
 
 use super::Error;
 
+/// The maximum size of a file. It stops a read of a device that never ends.
+const MAX_FILE_BYTES: u64 = 64 << 20;
+
 /// Reads a text file in UTF-8 or UTF-16, with or without a byte order mark, as different editors
 /// save it.
 ///
 /// # Errors
 ///
-/// The file cannot be read, or is not text.
+/// The file cannot be read, is larger than 64 MiB, or is not text.
 pub fn read_text(path: &Path) -> io::Result<String> {
-    decode(std::fs::read(path)?)
+    read_bounded(std::fs::File::open(path)?)
 }
 
 /// Reads a file that a resource refers to, like [`read_text`], but refuses the secrets of a node.
 pub(super) fn read_referenced(path: &Path, own_files: &OwnFiles) -> io::Result<String> {
+    read_bounded(own_files.open(path)?)
+}
+
+fn read_bounded(file: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();
-    own_files.open(path)?.read_to_end(&mut bytes)?;
+    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
     decode(bytes)
 }
 
@@ -161,5 +171,16 @@ impl DirectoryState {
             (path, stamp)
         });
         Self(entries.collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_without_an_end_is_refused() {
+        let error = read_text(Path::new("/dev/zero")).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
     }
 }
