@@ -436,3 +436,29 @@ async fn apis_that_a_node_lacks_pass_unchanged_but_only_once() {
         "done"
     );
 }
+
+#[tokio::test]
+async fn a_failing_component_and_denied_metadata_are_listed() {
+    let daprd = start_echo_app().await;
+    daprd.respond_with("/v1.0/metadata", 404, "");
+    daprd.respond_with("/v1.0/state", 500, "down");
+    let node = forwarding(Setup::default(), daprd.address, daprd.address, "db")
+        .resource("db.yaml", &component("db", "state.redis", &[]))
+        .ready()
+        .await;
+
+    assert_eq!(
+        node.get("/v1.0/state/db/k").send().await.expect(500).text(),
+        "down"
+    );
+    for (kind, part) in [
+        ("forwarding-failed", "Component db"),
+        ("forwarding-mismatch", "no metadata"),
+    ] {
+        eventually(TIMEOUT, kind, async || {
+            let problem = node.find_problem(kind).await?;
+            problem.to_string().contains(part).then_some(())
+        })
+        .await;
+    }
+}

@@ -28,6 +28,7 @@ use tokio::sync::watch;
 
 use crate::metadata::{ExpectedDaprd, subscription_routes};
 use crate::problems::{FORWARDING_FAILED, FORWARDING_MISMATCH};
+use crate::rules::ComponentAccess;
 
 /// The Component or app for which a node has forwarded the call. A mere flag would not do: an
 /// invoked app may copy its request's headers into a call for another name.
@@ -169,6 +170,27 @@ impl DaprForwarder {
             .unwrap_or_else(|_| Err(SendError::Lost(format!("no response within {timeout:?}"))))
     }
 
+    /// Lists a server error with which daprd has responded to a call for the Component `name`.
+    pub(crate) fn on_server_error(&self, name: &str, access: &ComponentAccess) {
+        // daprd uses the same status for a missing secret, and for a conflict in a transaction.
+        if matches!(
+            access,
+            ComponentAccess::Secret(_) | ComponentAccess::Transaction
+        ) {
+            return;
+        }
+
+        let problem = Problem::new(
+            FORWARDING_FAILED,
+            format!("calls for the forwarded Component {name} have failed in daprd"),
+            "check the server that the Component names; the app has received daprd's error",
+        );
+        self.node
+            .tasks
+            .problems()
+            .record(problem.with_subject(name), 1);
+    }
+
     fn on_loop(&self, name: &str) -> ApiError {
         let message = format!("a forwarded call for {name} would be forwarded again");
         let advice = "let --forward-to and --forward-grpc-port name a daprd that serves it";
@@ -230,13 +252,23 @@ impl DaprForwarder {
             .await?;
         let status = response.status();
 
-        // daprd's Configuration may deny the metadata, which is no failure.
         let body = response.into_body().collect(MAX_METADATA_BYTES);
         if status == StatusCode::OK
             && let Ok(Ok(json)) = tokio::time::timeout(PROBE_TIMEOUT, body).await
             && let Ok(metadata) = serde_json::from_slice(&json)
         {
             self.on_metadata(&metadata);
+        } else if status != StatusCode::UNAUTHORIZED {
+            let problem = Problem::new(
+                FORWARDING_MISMATCH,
+                "the daprd of --forward-to returns no metadata, so its Components and routes are \
+                 not checked",
+                "allow the API `metadata` in its Configuration",
+            );
+            self.node
+                .tasks
+                .problems()
+                .set(FORWARDING_MISMATCH, [problem]);
         }
 
         self.grpc.ensure_connected().await?;

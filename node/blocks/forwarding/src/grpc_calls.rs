@@ -12,7 +12,7 @@ use bytes::Bytes;
 use callboard_handler::{streams, unary};
 use callboard_http::body::Body;
 use callboard_http::error::ApiError;
-use callboard_http::grpc::{GrpcStatus, frame, status};
+use callboard_http::grpc::{Code, GrpcStatus, frame, status};
 use callboard_invoke::headers::CALLEE_APP_ID;
 use callboard_invoke::target::APP_ID;
 use callboard_proto::dapr::runtime::subscribe_topic_events_request_alpha1::SubscribeTopicEventsRequestType;
@@ -207,11 +207,15 @@ impl DaprForwarder {
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
         let resources = self.node.resources.current();
-        rules::check(&resources, name, &rpc.access(name, message)?)?;
+        let access = rpc.access(name, message)?;
+        rules::check(&resources, name, &access)?;
         rules::refuse_idempotency_key(name, request.headers().keys())?;
 
         let response = self.send(ApiProtocol::Grpc, name, request).await?;
-        if status::code_from_headers(response.headers()).is_some() {
+        if let Some(code) = status::code_from_headers(response.headers()) {
+            if matches!(code, Code::Internal | Code::Unavailable | Code::Unknown) {
+                self.on_server_error(name, &access);
+            }
             return Ok(response.map(|_| Body::empty()));
         }
         if matches!(

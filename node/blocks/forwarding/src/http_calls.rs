@@ -71,6 +71,10 @@ impl DaprForwarder {
         };
 
         let response = self.send_http(name, path, request).await?;
+        if response.status().is_server_error() {
+            self.on_server_error(name, access);
+        }
+
         let scopes = &resources.configuration.secrets;
         let is_filtered = *access == ComponentAccess::AllSecrets && scopes.restricts(name);
         if !is_filtered || response.status() != StatusCode::OK {
