@@ -163,6 +163,14 @@ networks: {default: {external: true}}";
 }
 
 #[test]
+fn a_file_that_would_stop_the_sidecar_is_named() {
+    let file = "services: {a: {command: daprd -app-id a -config c.yaml, volumes: ['.:/']}}";
+    let text = convert(&[("compose.yaml", file), ("c.yaml", "spec: [")]).unwrap();
+    assert!(notes(&text)[0].contains("c.yaml"), "{text}");
+    assert!(text.contains("The sidecar does not start"), "{text}");
+}
+
+#[test]
 fn a_kept_daprd_stays_and_its_components_need_no_note() {
     let file = "
 services:
