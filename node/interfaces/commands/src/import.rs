@@ -101,6 +101,7 @@ pub async fn run(
     args: ImportArgs,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
+    let context = context.with_node(args.node);
     let mode = if args.overwrite {
         LoadMode::Overwrite
     } else {
@@ -109,31 +110,16 @@ pub async fn run(
     if let [source] = &*args.directories
         && let Some(source) = nacos::NacosSource::detect(source)
     {
-        return nacos::run(
-            &context.with_node(args.node),
-            source,
-            args.foreign,
-            mode,
-            out,
-        )
-        .await;
+        return nacos::run(&context, source, args.foreign, mode, out).await;
     }
 
     let password = context.env.get("REDISCLI_AUTH");
     if let Some(source) =
         foreign::ForeignSource::from_args(&args.directories, &args.foreign, password)?
     {
-        return foreign::run(
-            &context.with_node(args.node),
-            source,
-            args.foreign,
-            mode,
-            out,
-        )
-        .await;
+        return foreign::run(&context, source, args.foreign, mode, out).await;
     }
 
-    let context = context.with_node(args.node);
     let node = context.client()?;
     let status = node.request(GetStatus {}).await?;
     let cluster = status
