@@ -7,6 +7,7 @@ use callboard_tests::workflows::{Program, TaskHub};
 use serde_json::{Value, json};
 
 use crate::search::{OF_SHOP, found, pages_of_ids, printed};
+use crate::stage::wait_outboxes_empty;
 
 /// No actor could have this id.
 const WAITS: &str = "waits/\0||é";
@@ -39,6 +40,7 @@ async fn with_open_work(node: Node) -> Node {
     hub.schedule("echo", "pending", json!(7))
         .await
         .expect("a start");
+    wait_outboxes_empty(&node).await;
     node
 }
 
@@ -95,6 +97,8 @@ async fn workflows_go_on_after_a_restore_into_other_partitions_and_over_themselv
         all_go_on(&node).await;
     }
 
+    // A child whose result is still in its outbox is not lost.
+    wait_outboxes_empty(&node).await;
     let hub = TaskHub::for_node(&node);
     let restore =
         async |id| printed(&node, &["restore", &url, "--type", OF_SHOP, "--id", id]).await;

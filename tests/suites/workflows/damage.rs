@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tonic::Code;
 
 use crate::search::{OF_SHOP, found, printed};
-use crate::stage::{HOUR, dedicated_node, disconnect, expect_refusal, is_outbox_row};
+use crate::stage::{HOUR, dedicated_node, disconnect, expect_refusal, wait_outboxes_empty};
 
 const FIRST_HISTORY_ROW: &str = "history-000000000000";
 
@@ -112,12 +112,9 @@ async fn imported_damage_is_listed_without_a_request_until_a_forced_purge() {
     hub.wait_status("child", OrchestrationStatus::Running).await;
     disconnect(&node, worker).await;
 
-    // The child runs before its parent commits the delivery of the start. An export from between
-    // the two would send the start again, which brings the child back after its purge.
-    let mut rows = eventually(TIMEOUT, "the parent's outbox is empty", async || {
-        Some(export(&node).await).filter(|rows| !rows.iter().any(is_outbox_row))
-    })
-    .await;
+    // A start that is sent again would bring the child back after its purge.
+    wait_outboxes_empty(&node).await;
+    let mut rows = export(&node).await;
     rows.retain(|row| {
         !is_row(row, "headless", "meta")
             && !is_row(row, "cut", "history-000000000001")

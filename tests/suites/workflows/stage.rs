@@ -104,10 +104,22 @@ pub async fn wait_history(hub: &TaskHub, id: &str, expected: &str) {
 }
 
 /// Returns whether an exported row is a message whose delivery its sender has not committed yet.
-pub fn is_outbox_row(row: &Value) -> bool {
+fn is_outbox_row(row: &Value) -> bool {
     row["stateKey"]
         .as_str()
         .is_some_and(|key| key.starts_with("outbox-"))
+}
+
+/// Waits until no instance has a message in its outbox.
+///
+/// A message takes effect before its sender commits the delivery. Rows that are copied in between
+/// send it again.
+pub async fn wait_outboxes_empty(node: &Node) {
+    eventually(TIMEOUT, "all outboxes are empty", async || {
+        let rows = stored_rows(node, "").await;
+        (!rows.iter().any(is_outbox_row)).then_some(())
+    })
+    .await;
 }
 
 /// Asserts that an instance is purged.
