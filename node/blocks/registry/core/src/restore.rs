@@ -122,7 +122,7 @@ pub(crate) fn blocks_call(call: &Call<'_>, draft: &Draft<'_>) -> bool {
 
     let is_heartbeat = matches!(
         *call.path,
-        ["heartbeats"] | ["microservices", _, "instances", _, "heartbeat"]
+        ["heartbeats", ..] | ["microservices", _, "instances", _, "heartbeat"]
     );
     !is_heartbeat && !matches!(*call.path, [] | ["health" | "version" | "token"])
 }

@@ -1,10 +1,12 @@
 //! A registry gets the rows of another one, while it has rows of its own.
 
+use callboard_util::work::WorkBudget;
 use http::{HeaderMap, Method, Uri};
 use serde_json::{Value, json};
 
 use super::*;
 use crate::memory::MemoryRegistry;
+use crate::nacos::NacosEndpoint;
 use crate::restore_mark::RunStep;
 use crate::v4::center::{RegistryNode, registry_tenant, self_registration};
 use crate::v4::offline::InstanceAvailability::Offline;
@@ -321,6 +323,18 @@ fn clients_wait_for_a_restore_and_nodes_do_not() {
             request.path
         );
     }
+}
+
+#[test]
+fn a_restore_refuses_no_heartbeat_of_nacos() {
+    let mut registry = MemoryRegistry::default();
+    begin(&mut registry);
+
+    let path = "/nacos/v1/ns/instance/beat?serviceName=stock&ip=10.0.0.1&port=1";
+    let beat = of_client(Method::PUT, path, &json!({}));
+    let endpoint = NacosEndpoint::find(&beat).unwrap();
+    let call = endpoint.read(&beat, &WorkBudget::default()).unwrap();
+    assert_eq!(registry.run(&call.request(&beat)).0.status, StatusCode::OK);
 }
 
 #[test]
