@@ -51,7 +51,9 @@ impl NacosParameters {
         }
         // A heartbeat has its fields in JSON, where some clients send numbers as strings.
         for (name, value) in parameters.object("beat")? {
-            parameters.add(&name, value_to_text(&value))?;
+            if !value.is_null() {
+                parameters.add(&name, value_to_text(&value))?;
+            }
         }
         Ok(parameters)
     }

@@ -147,6 +147,16 @@ fn an_ephemeral_instance_lasts_while_it_sends_heartbeats() {
 }
 
 #[test]
+fn a_null_in_a_heartbeat_is_an_absent_field() {
+    let mut client = MessageSender::default();
+    client.text("POST v1/ns/instance", ADDRESS);
+
+    let beat = json!({"cluster": null, "weight": null});
+    client.text("PUT v1/ns/instance/beat", &format!("{ADDRESS}&beat={beat}"));
+    assert_eq!(client.hosts(stock()).len(), 1);
+}
+
+#[test]
 fn a_heartbeat_makes_only_an_ephemeral_instance_healthy() {
     for is_ephemeral in [true, false] {
         let mut client = MessageSender::default();
