@@ -41,7 +41,7 @@ pub use configs::group_labels;
 pub use http_api::{NacosEndpoint, NacosHttpCall};
 pub use login::{NacosCredentials, NacosLoginCache};
 pub use messages::{NacosMessage, NacosRefusal, NacosRequest};
-pub use name::{NacosName, operator_domain};
+pub use name::{NacosName, check_namespace, operator_domain};
 pub(crate) use name::{group_to_application, namespace_to_domain};
 pub use operation::{NacosLogin, NacosOperation};
 pub(crate) use routes::{http_routes, routes};

@@ -12,7 +12,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use callboard_admin::client::AdminClient;
 use callboard_admin::requests::SetKieValue;
-use callboard_registry_core::nacos::group_labels;
+use callboard_registry_core::nacos::{check_namespace, group_labels};
 use http::StatusCode;
 
 use super::foreign::ForeignArgs;
@@ -64,7 +64,9 @@ pub async fn run(
 ) -> anyhow::Result<u8> {
     let namespace = args.take_nacos_namespace()?;
     if let Some(id) = &namespace {
-        inventory::check_namespace(id).context("--namespace")?;
+        check_namespace(id)
+            .map_err(anyhow::Error::msg)
+            .context("--namespace")?;
     }
 
     let inventory = match source {

@@ -26,7 +26,7 @@ impl NacosName {
         group: String,
         name: String,
     ) -> Result<Self, RegistryError> {
-        validate::charset("namespace", &namespace, "_-.", 128)?;
+        check_namespace(&namespace)?;
         validate::charset("group", &group, "_-.:", 128)?;
         if name.len() > MAX_NAME {
             return Err(RegistryError::invalid(format!(
@@ -52,6 +52,15 @@ impl NacosName {
     pub(super) fn application(&self) -> &str {
         group_to_application(&self.group)
     }
+}
+
+/// Checks that clients can use `id` as their namespace.
+///
+/// # Errors
+///
+/// It has more than 128 bytes, or other characters than ASCII letters, digits and `_-.`.
+pub fn check_namespace(id: &str) -> Result<(), RegistryError> {
+    validate::charset("namespace", id, "_-.", 128)
 }
 
 pub fn namespace_to_domain(namespace: &str) -> &str {

@@ -6,7 +6,7 @@ use std::fmt;
 use anyhow::{Context, ensure};
 use callboard_registry_core::kie::syntax::{check_syntax, infer_type};
 use callboard_registry_core::kie::upsert::check_new;
-use callboard_registry_core::nacos::group_labels;
+use callboard_registry_core::nacos::{check_namespace, group_labels};
 
 /// The default namespace. Its id is empty before Nacos 3.
 pub const PUBLIC: &str = "public";
@@ -101,7 +101,7 @@ impl ConfigInventory {
 
     fn check(&self, name: &SourceConfigName, content: Vec<u8>) -> anyhow::Result<String> {
         ensure!(!self.configs.contains_key(name), "the source has it twice");
-        check_namespace(&name.namespace)?;
+        check_namespace(&name.namespace).map_err(anyhow::Error::msg)?;
         // Nacos exports these decrypted, and here they would be stored and served as plain text.
         ensure!(
             !name.data_id.starts_with("cipher-"),
@@ -114,14 +114,4 @@ impl ConfigInventory {
             .map_err(anyhow::Error::msg)?;
         Ok(content)
     }
-}
-
-/// Fails unless clients of Nacos can use `id` as their namespace.
-pub fn check_namespace(id: &str) -> anyhow::Result<()> {
-    let is_id_char = |letter: char| letter.is_ascii_alphanumeric() || "_-.".contains(letter);
-    ensure!(
-        id.chars().all(is_id_char),
-        "the id of a namespace has only ASCII letters, digits and '_-.'"
-    );
-    Ok(())
 }
