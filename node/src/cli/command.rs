@@ -65,13 +65,16 @@ enum CommonCommand {
     Client(ClientCommand),
 }
 
+/// The name that `make image` gives the image.
+const DEFAULT_IMAGE: &str = concat!("callboard:", env!("CARGO_PKG_VERSION"));
+
 #[derive(Debug, clap::Args)]
 pub struct ComposeArgs {
     /// A Compose file; can be repeated [default: the files that `docker compose` reads here]
     #[arg(long = "file", short, value_name = "FILE")]
     pub files: Vec<PathBuf>,
     /// The image of Callboard
-    #[arg(long, value_name = "NAME", default_value = "callboard")]
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_IMAGE)]
     pub image: String,
 }
 

@@ -181,6 +181,10 @@ async fn with_the_override_calls_events_and_state_cross_and_the_volume_keeps_the
         return;
     };
     let file: Value = serde_yaml_ng::from_str(&stage.exec(STORAGE, &["compose"])).unwrap();
+    assert_eq!(
+        file["services"]["callboard"]["image"],
+        concat!("callboard:", env!("CARGO_PKG_VERSION"))
+    );
     let up =
         || [STORAGE, SHOP, MAIL].map(|index| stage.up(index, &file["services"][SERVICES[index].0]));
 
