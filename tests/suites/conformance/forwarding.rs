@@ -255,16 +255,24 @@ async fn the_rules_of_the_node_apply_before_a_call_is_forwarded() {
         "api": {"denied": [{"name": "configuration"}, {"name": "state", "version": "v1alpha1"}]},
     });
     let ingress = SocketAddr::from(([127, 0, 0, 1], ports::free()));
+    let misplaced = json!({"pubsubname": "bus", "topic": "misplaced", "route": "/misplaced"});
     let node = node_before(&endpoint, &app)
+        .resource(
+            "misplaced.yaml",
+            &document("Subscription", "misplaced", misplaced),
+        )
         .configuration("rules", rules)
         .arg(format!("--ingress-port={}", ingress.port()))
         .arg("--ingress-route=/shop=app:myapp")
         .ready()
         .await;
 
-    // The endpoint has another app id. The problem also shows that its routes have been read.
+    // The problem also shows that the routes of the endpoint have been read.
     eventually(TIMEOUT, "a problem", async || {
-        node.find_problem("forwarding-mismatch").await
+        let status = node.get("/cluster/v1/status").send().await.text();
+        status
+            .contains("lacks the Subscription to topic misplaced")
+            .then_some(())
     })
     .await;
 

@@ -21,14 +21,26 @@ pub(crate) struct ExpectedDaprd<'a> {
     app_port: Option<u64>,
     /// The forwarded Components that this app may use.
     components: Vec<&'a str>,
+    /// The Component and the topic of each Subscription resource that the node leaves to daprd.
+    subscriptions: Vec<(&'a str, &'a str)>,
 }
 
 impl<'a> ExpectedDaprd<'a> {
     pub fn new(config: &'a Config, resources: &'a Resources) -> Self {
+        let subscriptions = resources
+            .subscriptions
+            .iter()
+            .filter(|subscription| resources.forwarded.contains_key(&subscription.pubsub))
+            // The node refuses these, and reports that.
+            .filter(|subscription| subscription.actor.is_none())
+            .map(|subscription| (&*subscription.pubsub, &*subscription.topic))
+            .collect();
+
         Self {
             app_id: &config.app_id,
             app_port: config.app.as_ref().map(|app| app.port.into()),
             components: resources.forwarded.keys().map(String::as_str).collect(),
+            subscriptions,
         }
     }
 
@@ -83,6 +95,18 @@ impl<'a> ExpectedDaprd<'a> {
                 "check its --resources-path and its log",
             );
         }
+
+        for &(pubsub, topic) in &self.subscriptions {
+            let is_subscribed = items(&metadata["subscriptions"])
+                .any(|listed| listed["pubsubname"] == pubsub && listed["topic"] == topic);
+            if !is_subscribed {
+                report(
+                    &format!("{pubsub}/{topic}"),
+                    &format!("lacks the Subscription to topic {topic} of {pubsub}"),
+                    "move its file into daprd's --resources-path, or the app gets no events",
+                );
+            }
+        }
         problems
     }
 }
@@ -112,12 +136,14 @@ mod tests {
             app_id: "shop",
             app_port: Some(8080),
             components: vec!["bus"],
+            subscriptions: vec![("bus", "orders")],
         };
         let matching = json!({
             "id": "shop",
             "appConnectionProperties": {"port": 8080},
             "actorRuntime": {"runtimeStatus": "DISABLED"},
             "components": [{"name": "bus"}, {"name": "env", "type": "secretstores.local.env"}],
+            "subscriptions": [{"pubsubname": "bus", "topic": "orders"}],
         });
         assert_eq!(expected.compare(&matching), []);
 
@@ -136,6 +162,11 @@ mod tests {
                 "has the Component tick",
             ),
             ("components", Value::Null, "lacks the Component bus"),
+            (
+                "subscriptions",
+                json!([{"pubsubname": "bus", "topic": "news"}]),
+                "lacks the Subscription to topic orders",
+            ),
         ] {
             let mut metadata = matching.clone();
             metadata[field] = value;
