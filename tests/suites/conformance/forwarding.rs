@@ -446,6 +446,26 @@ async fn apis_that_a_node_lacks_pass_unchanged_but_only_once() {
 }
 
 #[tokio::test]
+async fn daprd_runs_an_outbox_between_two_forwarded_components() {
+    let daprd = start_echo_app().await;
+    daprd.respond_with("/v1.0/state", 204, "");
+    let outbox = [("outboxPublishPubsub", "bus"), ("outboxPublishTopic", "t")];
+    let node = forwarding(Setup::default(), daprd.address, daprd.address, "db,bus")
+        .resource("db.yaml", &component("db", "state.redis", &outbox))
+        .resource("bus.yaml", &component("bus", "pubsub.kafka", &[]))
+        .ready()
+        .await;
+
+    let path = "/v1.0/state/db/transaction";
+    node.post(path)
+        .json(&json!({"operations": []}))
+        .send()
+        .await
+        .expect(204);
+    assert_eq!(daprd.count(path), 1);
+}
+
+#[tokio::test]
 async fn a_failing_component_and_denied_metadata_are_listed() {
     let daprd = start_echo_app().await;
     daprd.respond_with("/v1.0/metadata", 404, "");

@@ -85,6 +85,9 @@ impl ForwardableRpc {
             Self::BulkPublish => {
                 let request: BulkPublishRequest = decode(message)?;
                 rules::refuse_idempotency_key(name, request.metadata.keys())?;
+                for entry in &request.entries {
+                    rules::refuse_idempotency_key(name, entry.metadata.keys())?;
+                }
                 ComponentAccess::Publish(request.topic)
             }
             Self::SubscribeTopic => {
@@ -268,7 +271,26 @@ fn decode<M: Name + Default>(message: Bytes) -> Result<M, ApiError> {
 
 #[cfg(test)]
 mod tests {
+    use callboard_proto::dapr::runtime::BulkPublishRequestEntry;
+
     use super::*;
+
+    #[test]
+    fn an_entry_of_a_bulk_publish_takes_no_idempotency_key() {
+        for (name, is_allowed) in [("partitionKey", true), ("callboard-idempotency-key", false)] {
+            let entry = BulkPublishRequestEntry {
+                metadata: [(name.to_owned(), "1".to_owned())].into(),
+                ..Default::default()
+            };
+            let request = BulkPublishRequest {
+                entries: vec![entry],
+                ..Default::default()
+            };
+
+            let access = ForwardableRpc::BulkPublish.access("bus", request.encode_to_vec().into());
+            assert_eq!(access.is_ok(), is_allowed, "{name}");
+        }
+    }
 
     #[test]
     fn the_last_name_in_a_message_counts_as_it_does_in_daprd() {
