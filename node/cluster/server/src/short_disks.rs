@@ -12,7 +12,8 @@
 //!   In the others, a replica catches up only as far as its disk has space
 //!   ([`DiskMonitor::space_for_backlog`]).
 //! - Where the pub/sub topics are over their disk budget on the node of one replica, the owner
-//!   refuses events for shards with a backlog. At the hard limit there, it refuses all events.
+//!   refuses events for shards with a backlog. At the hard limit there, it refuses all events. A
+//!   disk that becomes short keeps these limits for [`PRESSURE_HOLD`], and then sets none.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +39,12 @@ const SNAPSHOT_BACKOFF: Duration = Duration::from_secs(10);
 /// How long a node keeps leading with a short or slow disk. By then, nodes on the same disk have
 /// reported it too.
 const HANDOVER_DELAY: Duration = Duration::from_secs(3);
+/// How long a short disk goes on limiting the topics.
+///
+/// A compaction makes a disk short for a moment, and topics that had no limit then would fill it.
+/// But a disk that stays short must not stop them: its replicas may not get the purge that would
+/// relieve it.
+const PRESSURE_HOLD: Duration = Duration::from_secs(30);
 
 /// Acts on the free space and the speed of this node's disk, and on what gossip says of the others.
 #[derive(Clone)]
@@ -68,6 +75,7 @@ impl ShortDiskWatch {
         let disk = &self.disk;
         let mut was_slow = false;
         let mut snapshots_refused_since: Option<Instant> = None;
+        let mut held_pressure = HeldPressure::default();
 
         loop {
             // The log follows the slowest recent sync, not the current one, so that a disk with
@@ -84,11 +92,19 @@ impl ShortDiskWatch {
             }
             was_slow = is_slow_lately;
 
+            let now = clock::monotonic();
+            let measured = disk.topic_pressure();
+            let pressure = if disk.is_short() {
+                measured.min(held_pressure.get(now))
+            } else {
+                held_pressure.set(measured, now);
+                measured
+            };
+
             let is_slow = self.is_slow();
             self.gossip.publish(|announcement| {
-                announcement.topics_over_budget =
-                    disk.topic_pressure() > TopicPressure::WithinBudget;
-                announcement.topics_at_limit = disk.topic_pressure() == TopicPressure::AtLimit;
+                announcement.topics_over_budget = pressure > TopicPressure::WithinBudget;
+                announcement.topics_at_limit = pressure == TopicPressure::AtLimit;
                 announcement.evicts_events = disk.should_evict_events();
                 announcement.disk_short = disk.is_short();
                 announcement.disk_slow = is_slow;
@@ -105,7 +121,6 @@ impl ShortDiskWatch {
                 .filter(|status| can_store(status, &view))
                 .map(|status| status.group);
 
-            let now = clock::monotonic();
             snapshots_refused_since = match snapshots_refused_since {
                 Some(at) => (now.saturating_since(at) < SNAPSHOT_BACKOFF).then_some(at),
                 None => (!self.joined.groups().has_snapshot_budget()).then_some(now),
@@ -223,6 +238,24 @@ impl ShortDiskWatch {
     }
 }
 
+/// The topic pressure that this node has last measured while its disk was not short.
+#[derive(Default)]
+struct HeldPressure(Option<(TopicPressure, Instant)>);
+
+impl HeldPressure {
+    fn set(&mut self, pressure: TopicPressure, now: Instant) {
+        self.0 = Some((pressure, now));
+    }
+
+    /// Returns the pressure, which expires after [`PRESSURE_HOLD`].
+    fn get(&self, now: Instant) -> TopicPressure {
+        match self.0 {
+            Some((pressure, at)) if now.saturating_since(at) < PRESSURE_HOLD => pressure,
+            Some(_) | None => TopicPressure::WithinBudget,
+        }
+    }
+}
+
 fn has_free_space(view: &ClusterView, node: NodeId) -> bool {
     view.is_up(node) && view.node(node).is_some_and(|report| !report.disk_short)
 }
@@ -231,13 +264,12 @@ fn has_healthy_disk(view: &ClusterView, node: NodeId) -> bool {
     has_free_space(view, node) && view.node(node).is_some_and(|report| !report.disk_slow)
 }
 
-/// Returns the highest topic pressure among the group's replicas. A short disk does not count: its
-/// replica may not get the purge that would relieve it.
+/// Returns the highest topic pressure that the running nodes of the group's replicas announce.
 fn topic_pressure(status: &GroupStatus, view: &ClusterView) -> TopicPressure {
     let reports = status
         .members
         .values()
-        .filter(|node| has_free_space(view, **node))
+        .filter(|node| view.is_up(**node))
         .filter_map(|node| view.node(*node));
     let pressures =
         reports.map(
@@ -324,36 +356,54 @@ mod tests {
     fn decided_with_slow(short: &[u64], slow: &[u64], down: &[u64]) -> (bool, Option<u64>) {
         let report = |node: u64| {
             Arc::new(NodeReport {
-                evicts_events: false,
-                node: NodeId(node),
-                node_start: 1,
                 presence: if down.contains(&node) {
                     NodePresence::Down
                 } else {
                     NodePresence::Up
                 },
-                name: "".into(),
-                zone: "".into(),
-                role: ViewRole::Storage,
-                peer: "".into(),
-                namespace: "".into(),
-                app: None,
-                types: BTreeMap::new(),
-                recovery: 0,
-                owns: BTreeMap::new(),
-                topics_over_budget: false,
-                topics_at_limit: false,
                 disk_short: short.contains(&node),
                 disk_slow: slow.contains(&node),
-                data_corrupt: false,
-                has_problems: false,
-                missed_firings: "".into(),
-                subscriptions: 0,
-                app_id: "".into(),
-                workers: 0,
+                ..healthy_node(node)
             })
         };
-        let status = GroupStatus {
+        let status = leader_status();
+        let view = ClusterView::new(1, 1, (1..=3).map(report));
+        (
+            can_store(&status, &view),
+            next_leader(&status, &view).map(|(_, node, _)| node.0),
+        )
+    }
+
+    fn healthy_node(node: u64) -> NodeReport {
+        NodeReport {
+            evicts_events: false,
+            node: NodeId(node),
+            node_start: 1,
+            presence: NodePresence::Up,
+            name: "".into(),
+            zone: "".into(),
+            role: ViewRole::Storage,
+            peer: "".into(),
+            namespace: "".into(),
+            app: None,
+            types: BTreeMap::new(),
+            recovery: 0,
+            owns: BTreeMap::new(),
+            topics_over_budget: false,
+            topics_at_limit: false,
+            disk_short: false,
+            disk_slow: false,
+            data_corrupt: false,
+            has_problems: false,
+            missed_firings: "".into(),
+            subscriptions: 0,
+            app_id: "".into(),
+            workers: 0,
+        }
+    }
+
+    fn leader_status() -> GroupStatus {
+        GroupStatus {
             group: GROUP,
             replica: ReplicaId(1),
             role: ReplicaRole::Leader,
@@ -378,12 +428,38 @@ mod tests {
             quorum_ack: None,
             transferring: false,
             transfers: BTreeMap::new(),
-        };
-        let view = ClusterView::new(1, 1, (1..=3).map(report));
-        (
-            can_store(&status, &view),
-            next_leader(&status, &view).map(|(_, node, _)| node.0),
-        )
+        }
+    }
+
+    #[test]
+    fn a_short_disk_limits_the_topics_unless_its_node_is_down() {
+        for (presence, expected) in [
+            (NodePresence::Up, TopicPressure::OverBudget),
+            (NodePresence::Down, TopicPressure::WithinBudget),
+        ] {
+            let short = NodeReport {
+                presence,
+                disk_short: true,
+                topics_over_budget: true,
+                ..healthy_node(3)
+            };
+            let reports = [healthy_node(1), healthy_node(2), short];
+
+            let view = ClusterView::new(1, 1, reports.map(Arc::new));
+            assert_eq!(topic_pressure(&leader_status(), &view), expected);
+        }
+    }
+
+    #[test]
+    fn the_pressure_outlasts_a_compaction_but_not_a_disk_that_stays_short() {
+        let start = Instant::default();
+        let mut held = HeldPressure::default();
+        assert_eq!(held.get(start), TopicPressure::WithinBudget);
+
+        held.set(TopicPressure::AtLimit, start);
+        let after = |delay| held.get(start.saturating_add(delay));
+        assert_eq!(after(PRESSURE_HOLD / 2), TopicPressure::AtLimit);
+        assert_eq!(after(PRESSURE_HOLD), TopicPressure::WithinBudget);
     }
 
     #[test]
