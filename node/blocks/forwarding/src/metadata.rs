@@ -31,8 +31,6 @@ impl<'a> ExpectedDaprd<'a> {
             .subscriptions
             .iter()
             .filter(|subscription| resources.forwarded.contains_key(&subscription.pubsub))
-            // The node refuses these, and reports that.
-            .filter(|subscription| subscription.actor.is_none())
             .map(|subscription| (&*subscription.pubsub, &*subscription.topic))
             .collect();
 

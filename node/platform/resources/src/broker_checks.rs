@@ -11,7 +11,6 @@ use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_dapr::pubsub::subscription::TopicSubscription;
 
 use crate::error::ResourceFault;
-use crate::forwarded::FORWARDED_ACTOR_ADVICE;
 
 const REMOTE_BROKER_MESSAGE: &str =
     "names a broker on another host, but no event goes to that broker or comes from it";
@@ -48,18 +47,13 @@ pub(super) fn remote_problem(name: String) -> Problem {
 /// Returns a `--check` error for each subscription that the broker cannot honour.
 pub(super) fn refused_subscriptions(
     components: &[Arc<PubsubComponent>],
-    forwarded: &[String],
     subscriptions: &[Arc<TopicSubscription>],
 ) -> Vec<ResourceFault> {
     let refusal = |subscription: &Arc<TopicSubscription>| {
-        let reason = if subscription.actor.is_some() && forwarded.contains(&subscription.pubsub) {
-            FORWARDED_ACTOR_ADVICE.to_owned()
-        } else {
-            let component = components
-                .iter()
-                .find(|candidate| candidate.name == subscription.pubsub)?;
-            subscription.terms(component).err()?.to_string()
-        };
+        let component = components
+            .iter()
+            .find(|candidate| candidate.name == subscription.pubsub)?;
+        let reason = subscription.terms(component).err()?.to_string();
         Some(ResourceFault {
             subject: format!(
                 "Subscription to {:?} of {:?}",

@@ -4,8 +4,10 @@
 //! broker or binding for them. Each name must have a file: otherwise its scopes and its callback
 //! route would be unknown, and a misspelled name would leave the real Component built in.
 
+use std::sync::Arc;
+
 use callboard_dapr::pubsub::component::PubsubComponent;
-use callboard_dapr::pubsub::subscription::entry_paths;
+use callboard_dapr::pubsub::subscription::{TopicSubscription, entry_paths};
 
 use crate::document::{ComponentSpec, ResourceDocument, ResourceReader};
 use crate::error::IgnoreReason;
@@ -14,8 +16,8 @@ use crate::store::StateOutbox;
 use crate::{binding, pubsub, store};
 
 /// Why a subscription for actors is refused on a forwarded Component, and what to do.
-pub const FORWARDED_ACTOR_ADVICE: &str =
-    "use the built-in broker: a forwarded Component cannot deliver events to actors";
+pub const FORWARDED_ACTOR_ADVICE: &str = "use the built-in broker: a forwarded Component cannot \
+    deliver events to actors, and daprd acknowledges those that have no route";
 
 /// The first parts of the types whose calls can be forwarded.
 const CATEGORIES: [&str; 8] = [
@@ -117,6 +119,23 @@ pub(crate) fn callback_routes(
         ));
     }
     Ok(vec![route])
+}
+
+/// Refuses a Subscription resource that sends the events of a forwarded Component to actors. It is
+/// not enough to skip it: daprd reads the same file, and would discard the events.
+pub(crate) fn check_subscriptions(
+    subscriptions: &[Arc<TopicSubscription>],
+    reader: ResourceReader<'_>,
+) -> Result<(), String> {
+    for subscription in subscriptions {
+        let TopicSubscription { pubsub, topic, .. } = &**subscription;
+        if subscription.actor.is_some() && reader.forwarded.contains(pubsub) {
+            return Err(format!(
+                "Subscription to {topic:?} of {pubsub:?}: {FORWARDED_ACTOR_ADVICE}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Whether `--forward-components` names the document.

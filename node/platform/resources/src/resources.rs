@@ -171,11 +171,8 @@ impl Resources {
             subject: "Resiliency".to_owned(),
             reason: format!("a target names the policy {name}, which no resource defines"),
         });
-        let refused = broker_checks::refused_subscriptions(
-            &resources.pubsubs,
-            reader.forwarded,
-            &resources.subscriptions,
-        );
+        let refused =
+            broker_checks::refused_subscriptions(&resources.pubsubs, &resources.subscriptions);
         let faults = broken.chain(missing).chain(refused).collect();
         let remote_brokers = broker_checks::unconfirmed_remote(&resources.pubsubs);
 
@@ -397,6 +394,8 @@ impl Resources {
         let (secrets, failures) =
             resources.add_documents(documents, &secret_stores, reader, read, previous);
         complaints.extend(failures);
+        forwarded::check_subscriptions(&resources.subscriptions, reader)
+            .map_err(Error::WithoutEffect)?;
 
         resources.warnings = resources
             .configuration

@@ -540,6 +540,20 @@ fn the_routes_of_daprd_are_known_even_if_the_node_drops_their_documents() {
 }
 
 #[test]
+fn a_subscription_for_actors_on_a_forwarded_component_stops_the_start() {
+    let read = |pubsub: &str| {
+        read_forwarded(format!(
+            "kind: Component\nmetadata: {{name: db}}\nspec: {{type: pubsub.kafka}}\n---\n\
+             kind: Subscription\nmetadata: {{name: s}}\nspec:\n  pubsubname: {pubsub}\n  \
+             topic: t\n  metadata: {{actorType: Cart, actorMethod: add, actorId: event.id}}"
+        ))
+    };
+
+    assert!(matches!(read("db"), Err(Error::WithoutEffect(_))));
+    assert_eq!(read("built-in").unwrap().0.subscriptions.len(), 1);
+}
+
+#[test]
 fn a_forwarded_component_needs_its_file_and_is_not_built_in() {
     let read = |name: &str, kind: &str| {
         read_forwarded(format!(
