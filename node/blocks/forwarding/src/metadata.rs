@@ -58,8 +58,8 @@ impl<'a> ExpectedDaprd<'a> {
                 "give both the same --app-id and --app-port",
             );
         }
-        let actor_status = metadata["actorRuntime"]["runtimeStatus"].as_str();
-        if actor_status.is_some_and(|status| status != "DISABLED")
+        // Until the app listens, the status is `INITIALIZING` with and without placement.
+        if metadata["actorRuntime"]["runtimeStatus"] == "RUNNING"
             || !metadata["scheduler"].is_null()
         {
             report(
@@ -139,7 +139,7 @@ mod tests {
         let matching = json!({
             "id": "shop",
             "appConnectionProperties": {"port": 8080},
-            "actorRuntime": {"runtimeStatus": "DISABLED"},
+            "actorRuntime": {"runtimeStatus": "INITIALIZING"},
             "components": [{"name": "bus"}, {"name": "env", "type": "secretstores.local.env"}],
             "subscriptions": [{"pubsubname": "bus", "topic": "orders"}],
         });
