@@ -379,7 +379,7 @@ fn grpc_call(node: &Node, path: &str) -> TestRequest {
 
 /// A node lacks these APIs, so a scripted server stands in for daprd.
 #[tokio::test]
-async fn apis_that_a_node_lacks_pass_unchanged_but_only_once() {
+async fn apis_that_a_node_lacks_pass_unchanged_but_not_in_a_loop() {
     let daprd = start_echo_app().await;
     daprd.respond_with("/v1.0-alpha", 418, "tea");
     daprd.respond_with("/dapr.proto", 200, "");
@@ -405,12 +405,15 @@ async fn apis_that_a_node_lacks_pass_unchanged_but_only_once() {
         assert_eq!(seen.text(), "in");
         assert_eq!(seen.header("dapr-api-token"), Some("t"));
 
-        let mark = seen.header("callboard-forwarded").expect("a mark");
-        call()
-            .header("callboard-forwarded", mark)
-            .send()
-            .await
-            .expect(508);
+        assert_eq!(seen.header("callboard-forwarded"), Some("1"));
+
+        let after_hops = |hops| call().header("callboard-forwarded", hops);
+        after_hops("7").send().await.expect(418);
+        assert_eq!(
+            daprd.calls_to(path)[1].header("callboard-forwarded"),
+            Some("8")
+        );
+        after_hops("8").send().await.expect(508);
     }
 
     // Field 1 has the name. In a stream, it has the options with the name.

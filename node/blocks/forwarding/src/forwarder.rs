@@ -30,9 +30,11 @@ use crate::metadata::{ExpectedDaprd, subscription_routes};
 use crate::problems::{FORWARDING_FAILED, FORWARDING_MISMATCH};
 use crate::rules::ComponentAccess;
 
-/// The Component or app for which a node has forwarded the call. A mere flag would not do: an
-/// invoked app may copy its request's headers into a call for another name.
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("callboard-forwarded");
+/// How many times nodes have forwarded the call. A mere flag would not do: daprd passes the header
+/// to an invoked app, which may copy it into its own calls.
+const HOPS: HeaderName = HeaderName::from_static("callboard-forwarded");
+/// The number of hops after which a call counts as a loop.
+const MAX_HOPS: u32 = 8;
 
 const LIMITS: PoolLimits = PoolLimits {
     max_connections: 1_024,
@@ -122,10 +124,11 @@ impl DaprForwarder {
         name: &str,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
-        let mark = HeaderValue::from_str(name).map_err(ApiError::bad_request)?;
-        if request.headers_mut().insert(FORWARDED_FOR, mark.clone()) == Some(mark) {
+        let hops = count_hops(&request);
+        if hops >= MAX_HOPS {
             return Err(self.on_loop(name));
         }
+        request.headers_mut().insert(HOPS, (hops + 1).into());
 
         let permit = self.calls.acquire_for_target(request.version(), name)?;
         // The wait cannot fail, because `self` has the sender.
@@ -192,7 +195,7 @@ impl DaprForwarder {
     }
 
     fn on_loop(&self, name: &str) -> ApiError {
-        let message = format!("a forwarded call for {name} would be forwarded again");
+        let message = format!("a call for {name} has been forwarded {MAX_HOPS} times");
         let advice = "let --forward-to and --forward-grpc-port name a daprd that serves it";
         let problem = Problem::new(FORWARDING_FAILED, &message, advice).with_subject(name);
         self.node.tasks.problems().record(problem, 1);
@@ -286,6 +289,12 @@ impl DaprForwarder {
             .problems()
             .set(FORWARDING_MISMATCH, problems);
     }
+}
+
+fn count_hops(request: &Request<Body>) -> u32 {
+    let hops = request.headers().get(HOPS);
+    hops.and_then(|hops| hops.to_str().ok()?.parse().ok())
+        .unwrap_or(0)
 }
 
 fn server_address(address: SocketAddr) -> ServerAddress {

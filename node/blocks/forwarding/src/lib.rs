@@ -17,8 +17,8 @@
 //!
 //! - daprd runs the call that the node has checked: no path or header can turn it into a call of
 //!   another API, such as that of actors (`http_calls.rs`).
-//! - A call for a forwarded name never reaches the built-in store, and is forwarded at most once
-//!   (`rules.rs`, `forwarder.rs`).
+//! - A call for a forwarded name never reaches the built-in store, and does not circle between
+//!   nodes (`rules.rs`, `forwarder.rs`).
 
 mod forwarder;
 mod grpc_calls;
