@@ -223,8 +223,9 @@ async fn named_components_and_apps_are_served_by_the_endpoint_and_fail_with_it()
     })
     .await;
 
-    endpoint.restart_ready().await;
-    let mut events = subscribe(&node, "bus", "idle").await.unwrap();
+    // A subscription waits for the restart.
+    let (events, _) = tokio::join!(subscribe(&node, "bus", "idle"), endpoint.restart_ready());
+    let mut events = events.unwrap();
     eventually(TIMEOUT, "no problem", async || {
         node.find_problem("forwarding-failed")
             .await

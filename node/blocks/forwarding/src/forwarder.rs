@@ -46,7 +46,8 @@ const GRPC_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a call waits for the head of its response. A language model may take minutes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// How long after the node's start calls wait for a daprd that starts at the same time.
+/// How long calls wait for a daprd that starts together with the node, and subscriptions for one
+/// that restarts.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 const START_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -171,6 +172,14 @@ impl DaprForwarder {
         tokio::time::timeout(timeout, response)
             .await
             .unwrap_or_else(|_| Err(SendError::Lost(format!("no response within {timeout:?}"))))
+    }
+
+    /// Waits for a daprd that restarts, at most for [`START_TIMEOUT`].
+    pub(crate) async fn wait_for_grpc_port(&self) {
+        let deadline = clock::runtime() + START_TIMEOUT;
+        while self.grpc.ensure_connected().await.is_err() && clock::runtime() < deadline {
+            tokio::time::sleep(START_PROBE_INTERVAL).await;
+        }
     }
 
     /// Lists a server error with which daprd has responded to a call for the Component `name`.

@@ -214,6 +214,15 @@ impl DaprForwarder {
         rules::check(&resources, name, &access)?;
         rules::refuse_idempotency_key(name, request.headers().keys())?;
 
+        let is_subscription = matches!(
+            rpc,
+            ForwardableRpc::SubscribeTopic | ForwardableRpc::SubscribeConfiguration
+        );
+        // After a broken stream, Python's SDK waits for the node's health and tries only once.
+        if is_subscription {
+            self.wait_for_grpc_port().await;
+        }
+
         let response = self.send(ApiProtocol::Grpc, name, request).await?;
         if let Some(code) = status::code_from_headers(response.headers()) {
             if matches!(code, Code::Internal | Code::Unavailable | Code::Unknown) {
@@ -221,10 +230,7 @@ impl DaprForwarder {
             }
             return Ok(response.map(|_| Body::empty()));
         }
-        if matches!(
-            rpc,
-            ForwardableRpc::SubscribeTopic | ForwardableRpc::SubscribeConfiguration
-        ) {
+        if is_subscription {
             return Ok(response.map(|events| self.until_closing(events)));
         }
         let scopes = &resources.configuration.secrets;
