@@ -1,6 +1,8 @@
 //! Calls that a node forwards to a daprd. A second, separate node stands in for it.
 
 use std::net::SocketAddr;
+use std::pin::pin;
+use std::time::Duration;
 
 use callboard_tests::app::App;
 use callboard_tests::grpc::runtime::subscribe_topic_events_request_alpha1::SubscribeTopicEventsRequestType;
@@ -8,7 +10,8 @@ use callboard_tests::grpc::{ECHO, client, common, frame, next_frame, runtime, st
 use callboard_tests::http::{TestRequest, request};
 use callboard_tests::node::{Node, Setup, component, document};
 use callboard_tests::ports;
-use callboard_tests::wait::{TIMEOUT, eventually};
+use callboard_tests::wait::{TIMEOUT, eventually, stays};
+use futures_util::FutureExt;
 use serde_json::json;
 use tokio_stream::StreamExt;
 use tonic::Code;
@@ -223,9 +226,8 @@ async fn named_components_and_apps_are_served_by_the_endpoint_and_fail_with_it()
     })
     .await;
 
-    // A subscription waits for the restart.
-    let (events, _) = tokio::join!(subscribe(&node, "bus", "idle"), endpoint.restart_ready());
-    let mut events = events.unwrap();
+    endpoint.restart_ready().await;
+    let mut events = subscribe(&node, "bus", "idle").await.unwrap();
     eventually(TIMEOUT, "no problem", async || {
         node.find_problem("forwarding-failed")
             .await
@@ -447,6 +449,36 @@ async fn apis_that_a_node_lacks_pass_unchanged_but_not_in_a_loop() {
         next_frame(&mut body).await.unwrap_err()["grpc-message"],
         "done"
     );
+}
+
+#[tokio::test]
+async fn a_new_subscription_waits_for_a_daprd_that_restarts() {
+    let mut daprd = start_echo_app().await;
+    daprd.respond_with("/v1.0/state", 204, "");
+    daprd.respond_with("/dapr.proto", 200, "");
+    let node = forwarding(Setup::default(), daprd.address, daprd.address, "x")
+        .resource("x.yaml", &component("x", "configuration.redis", &[]))
+        .ready()
+        .await;
+
+    // After this response, the node has stopped waiting for the first start.
+    node.get("/v1.0/state/x/k").send().await.expect(204);
+    daprd.die().await;
+    daprd.wait_clients_closed().await;
+
+    let path = "/dapr.proto.runtime.v1.Dapr/SubscribeConfiguration";
+    let mut call = pin!(grpc_call(&node, path).body(frame(&get_state("x"))).send());
+    stays(
+        Duration::from_millis(300),
+        "the call has ended",
+        false,
+        async || call.as_mut().now_or_never().is_some(),
+    )
+    .await;
+
+    daprd.start_again().await;
+    call.await;
+    assert_eq!(daprd.count(path), 1);
 }
 
 #[tokio::test]
