@@ -28,29 +28,31 @@ pub fn check(sidecar: &ComposeSidecar<'_>, notes: &mut ComposeNotes) {
         }
     };
     let mut note = |remedy, name: &str, kind: &str, fact: &str| {
-        notes.add(remedy, service, format!("{name} ({kind}) {fact}"));
+        let subject = if name.is_empty() {
+            "a resource".to_owned()
+        } else {
+            format!("{name} ({kind})")
+        };
+        notes.add(remedy, service, format!("{subject} {fact}"));
     };
 
     for unused in &resources.unused {
         let (remedy, fact) = if unused.is_unsupported {
-            (ComposeRemedy::Forward, "is not supported")
+            (ComposeRemedy::Forward, "is not supported".to_owned())
         } else {
-            (
-                ComposeRemedy::CheckAtStart,
-                "has an error, or needs a variable or a secret of its container",
-            )
+            let fact = format!("does not load outside of its container: {}", unused.reason);
+            (ComposeRemedy::CheckAtStart, fact)
         };
-        note(remedy, &unused.name, &unused.kind, fact);
+        note(remedy, &unused.name, &unused.kind, &fact);
     }
 
     for store in &resources.stores {
         if store.server.is_some() {
-            note(
-                ComposeRemedy::Import,
-                &store.name,
-                &store.kind,
-                "starts empty",
+            let fact = format!(
+                "starts empty; its import needs --store {} --namespace {}",
+                store.name, sidecar.config.namespace
             );
+            note(ComposeRemedy::Import, &store.name, &store.kind, &fact);
         }
         if store.ignored.iter().any(|name| name == "queryIndexes") {
             note(

@@ -7,7 +7,7 @@
 //! Source: the Compose Specification, "Services" and "Merge and override".
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use callboard_os::env::ProcessEnv;
@@ -244,9 +244,17 @@ impl<'a> ComposeService<'a> {
             .collect()
     }
 
-    /// Makes a path in the container absolute.
+    /// Makes a path in the container absolute, and resolves each `..` in it.
     pub fn absolute(self, path: &Path) -> PathBuf {
-        Path::new("/").join(self.text("working_dir")).join(path)
+        let mut absolute = PathBuf::from("/");
+        for component in Path::new(&self.text("working_dir")).join(path).components() {
+            if component == Component::ParentDir {
+                absolute.pop();
+            } else {
+                absolute.push(component);
+            }
+        }
+        absolute
     }
 
     /// Maps a path in the container to this machine, through the innermost bind mount.

@@ -150,7 +150,7 @@ networks: {default: {external: true}}";
             "policy (configuration.redis) starts without items [a, b]",
             "the sidecars do not see what redis-cli writes [script, seed]",
             "mq (pubsub.kafka) becomes the built-in broker [a, b]",
-            "db (state.redis) starts empty [a, b]",
+            "db (state.redis) starts empty; its import needs --store db --namespace default [a, b]",
             "the resources were not checked: /baked is in no bind mount [baked]",
             "other projects may use the network default [callboard]",
             "no gateway uses Dapr's placement [placement]",
@@ -160,6 +160,18 @@ networks: {default: {external: true}}";
         assert!(text.contains(remedy), "{text}");
     }
     assert_eq!(services(&text).as_object().unwrap().len(), 4);
+}
+
+#[test]
+fn a_resource_that_does_not_load_is_named_with_its_file() {
+    let file = "
+services:
+  a: {command: daprd -app-id a -resources-path ../dapr, volumes: ['./dapr:/dapr']}";
+    let text = convert(&[("compose.yaml", file), ("dapr/broken.yaml", "spec: [")]).unwrap();
+
+    let notes = notes(&text);
+    assert!(notes[0].starts_with("a resource does not load"), "{text}");
+    assert!(notes[0].contains("dapr/broken.yaml"), "{text}");
 }
 
 #[test]
