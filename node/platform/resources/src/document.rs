@@ -372,8 +372,7 @@ impl ResourceDocument {
 
     /// Reads a document of a Configuration file. As in Dapr, it needs neither a kind nor a name.
     pub(super) fn parse_configuration(text: &str) -> Result<Option<Self>, String> {
-        let mut value: serde_yaml_ng::Value =
-            serde_yaml_ng::from_str(text).map_err(|error| error.to_string())?;
+        let mut value = unquoted::parse(text).map_err(|error| error.to_string())?;
         if value.is_null() {
             return Ok(None);
         }
@@ -631,6 +630,12 @@ mod tests {
             ("1.10", "1.1"),
             ("'1.10'", "1.10"),
             ("1e3", "1000.0"),
+            // A client id of Google Cloud, which does not fit into 64 bits.
+            ("106757699476307496867", "106757699476307496867"),
+            (
+                "[é, 106757699476307496867]",
+                r#"["é","106757699476307496867"]"#,
+            ),
             // A short hash of a commit.
             ("12e45678", "12e45678"),
             ("2026-01-01", "2026-01-01"),

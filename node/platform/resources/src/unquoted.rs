@@ -3,6 +3,8 @@
 //! YAML reads them as numbers and booleans. Dapr converts these to text wherever it expects text,
 //! so this module does the same before a resource is deserialized.
 
+use std::ops::Range;
+
 use serde_yaml_ng::Value;
 
 /// The fields in and under which all scalars are text. Their names are case-insensitive.
@@ -34,6 +36,36 @@ const TEXT_FIELDS: &[&str] = &[
     // Fields of a Resiliency.
     "targets",
 ];
+
+/// How many integers of one document [`parse`] takes as text. Each costs another pass.
+const MAX_LONG_INTEGERS: usize = 8;
+
+/// Parses a document, and takes an integer above 64 bits as text. The parser would refuse it.
+pub(super) fn parse(text: &str) -> Result<Value, serde_yaml_ng::Error> {
+    let mut text = text.to_owned();
+    for _ in 0..MAX_LONG_INTEGERS {
+        let error = match serde_yaml_ng::from_str(&text) {
+            Ok(document) => return Ok(document),
+            Err(error) => error,
+        };
+
+        let digits = long_integer_at(&text, &error).ok_or(error)?;
+        text.insert(digits.end, '\'');
+        text.insert(digits.start, '\'');
+    }
+    serde_yaml_ng::from_str(&text)
+}
+
+/// Returns the bytes of the integer at which `error` points, if it is above 64 bits.
+fn long_integer_at(text: &str, error: &serde_yaml_ng::Error) -> Option<Range<usize>> {
+    let start = error.location()?.index();
+    let digits = text
+        .get(start..)?
+        .split(|c: char| !c.is_ascii_digit())
+        .next()?;
+    let is_long = digits.parse::<u128>().ok()? > u64::MAX.into();
+    is_long.then_some(start..start + digits.len())
+}
 
 /// Converts the numbers and booleans of a document to text, in all keys and in [`TEXT_FIELDS`].
 pub(super) fn quote_names(document: &mut Value) {
