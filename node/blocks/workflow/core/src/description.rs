@@ -4,10 +4,13 @@
 //! by a worker. It is *stalled* if the workers' code or message size limit does not fit that
 //! history.
 
+use std::collections::BTreeMap;
+
 use callboard_proto::taskhub::history_event::EventType;
 use callboard_proto::taskhub::{HistoryEvent, OrchestrationStatus, WorkflowState};
 use callboard_types::Timestamp;
 
+use crate::attempts::{TaskAttempts, failure_details, group_attempts};
 use crate::events::{NEVER, awaited_event, from_wire, is_terminal, target_app};
 use crate::execution::Execution;
 use crate::history::child_address;
@@ -60,6 +63,17 @@ pub enum WaitReason {
     },
     /// A replay by a worker of its own app.
     Turn,
+    /// The next attempt of a task that has failed.
+    Retry {
+        /// When it is due.
+        at: Timestamp,
+        /// What is tried again.
+        task: RetriedTask,
+        /// How many attempts have failed.
+        attempts: u32,
+        /// The message of the latest failure.
+        last_error: String,
+    },
     /// The result of an activity.
     Activity {
         /// The name of the activity.
@@ -95,6 +109,15 @@ pub enum WaitReason {
     },
 }
 
+/// A task that a worker retries.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RetriedTask {
+    /// The activity with this name.
+    Activity(String),
+    /// A child of the workflow with this name.
+    Child(String),
+}
+
 impl InstanceDescription {
     /// Describes the instance with these rows, or returns `None` if it does not exist.
     ///
@@ -115,7 +138,7 @@ impl InstanceDescription {
         } else {
             non_task_waits(&execution)
         };
-        waits.extend(execution.history.open_tasks().filter_map(task_wait));
+        waits.extend(task_waits(&execution));
         for (target, row) in InstanceOutbox::load(rows)?.pending() {
             let reason = WaitReason::Delivery {
                 app: target.app.clone(),
@@ -224,6 +247,47 @@ fn non_task_waits(execution: &Execution) -> Vec<InstanceWait> {
         add(WaitReason::Turn, execution.inbox.first());
     }
     waits
+}
+
+/// Returns a wait for each open task.
+fn task_waits(execution: &Execution) -> impl Iterator<Item = InstanceWait> {
+    let mut retries: BTreeMap<_, _> = group_attempts(execution.history.events())
+        .iter()
+        .filter_map(retry_wait)
+        .collect();
+
+    execution
+        .history
+        .open_tasks()
+        .filter_map(move |task| retries.remove(&task.event_id).or_else(|| task_wait(task)))
+}
+
+/// Returns the id of a task's retry timer, and the wait that the timer stands for.
+fn retry_wait(attempts: &TaskAttempts<'_>) -> Option<(i32, InstanceWait)> {
+    let timer_event = attempts.retry_timer?;
+    let Some(EventType::TimerCreated(timer)) = &timer_event.event_type else {
+        return None;
+    };
+
+    let first = attempts.first.event_type.as_ref()?;
+    let task = if let EventType::TaskScheduled(activity) = first {
+        RetriedTask::Activity(activity.name.clone())
+    } else if let EventType::ChildWorkflowInstanceCreated(child) = first {
+        RetriedTask::Child(child.name.clone())
+    } else {
+        return None;
+    };
+
+    let reason = WaitReason::Retry {
+        at: from_wire(timer.fire_at),
+        task,
+        attempts: attempts.count,
+        last_error: failure_details(attempts.last_failure?)?
+            .error_message
+            .clone(),
+    };
+    let since = from_wire(timer_event.timestamp);
+    Some((timer_event.event_id, InstanceWait { reason, since }))
 }
 
 fn task_wait(task: &HistoryEvent) -> Option<InstanceWait> {

@@ -589,7 +589,8 @@ fn a_rerun_repeats_its_task_and_those_that_were_open() {
             overwrite_input: true,
             ..Default::default()
         };
-        rerun::copy(&stage.stored("a"), &request).map_err(|refusal| refusal.kind())
+        rerun::copy(&stage.stored("a"), &request, rerun::LaterEvents::Drop)
+            .map_err(|refusal| refusal.kind())
     };
     stage.finish("a", 0);
     stage.turn("a", vec![activity(3), activity(4)]);

@@ -18,6 +18,7 @@
 //!   rows, stored  the bytes on disk, and the operations that bring them up to date
 //!   keys, index   the keys of the rows, the wake-ups and the search entries
 //!   corruption    the mark of an instance whose rows cannot be loaded
+//!   attempts      the tasks of a history, each with its retries
 //!   rerun         the history of a copy that repeats a task
 //!   description   what an instance waits for
 //!   notes         records from which spans and metrics are made
@@ -41,6 +42,7 @@
 //!   `node/blocks/workflow/server/src/owner/memory.rs`).
 
 mod actions;
+pub mod attempts;
 pub mod corruption;
 pub mod description;
 pub mod events;
@@ -63,6 +65,8 @@ mod turn;
 mod worker_response;
 pub mod workers;
 
+#[cfg(test)]
+mod attempts_test;
 #[cfg(test)]
 mod family_test;
 #[cfg(test)]

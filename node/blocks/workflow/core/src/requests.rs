@@ -147,6 +147,9 @@ pub struct InstanceRerun {
     /// Whether the turn of that task had more actions, which a worker must give again.
     #[prost(bool, tag = "2")]
     pub needs_turn: bool,
+    /// The external events that the copy gets again, in the order of their arrival.
+    #[prost(message, repeated, tag = "3")]
+    pub kept_events: Vec<EventRaisedEvent>,
 }
 
 /// How an instance begins.

@@ -1,29 +1,94 @@
 //! A rerun: a new workflow instance that has the history of an ended one up to a task, and runs
 //! that task again. The earlier tasks that had no result at that point run again, too.
+//!
+//! The sender of an external event does not send it again to the copy. So a rerun can keep the
+//! events that arrived after the task: they wait in the inbox of the copy, like any early event.
 
 use std::collections::BTreeSet;
 
 use callboard_proto::taskhub::history_event::EventType;
 use callboard_proto::taskhub::{
-    ExecutionStartedEvent, HistoryEvent, RerunParentInstanceInfo, RerunWorkflowFromEventRequest,
+    EventRaisedEvent, ExecutionStartedEvent, HistoryEvent, OrchestrationStatus,
+    RerunParentInstanceInfo, RerunWorkflowFromEventRequest,
 };
+use prost::Message;
 
 use crate::actions::{ActionRecorder, child_id};
+use crate::attempts::{TaskAttempts, TaskProgress, group_attempts};
 use crate::events::{EventRole, as_start, is_suspended_after, is_terminal, role};
 use crate::execution::Execution;
+use crate::limits::{MAX_INBOX_BYTES, MAX_INBOX_EVENTS, check_limit};
 use crate::refusal::InstanceRefusal;
 use crate::refusal::InstanceRefusalKind::{Invalid, NoSuchEvent};
 use crate::requests::{InstanceOperation, InstanceRerun};
 use crate::scope::InstanceScope;
 
+/// What happens to the external events that arrived after the task that runs again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LaterEvents {
+    /// The copy gets them again.
+    Keep,
+    /// The copy does not get them, as in Dapr.
+    Drop,
+}
+
+/// A rule that chooses the task at which a rerun begins, whatever its number in the history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RerunStep<'a> {
+    /// The first task. Some SDKs count from 0, and some from 1.
+    First,
+    /// The first call of the activity with this name.
+    Activity(&'a str),
+    /// The last activity or child that failed in a failed instance, or that a termination has
+    /// interrupted.
+    Unfinished,
+}
+
+impl RerunStep<'_> {
+    /// Returns the id of the task's first attempt, so that the copy has all its retries again.
+    /// Returns `None` if the history has no such task.
+    pub fn find(self, source: &Execution) -> Option<u32> {
+        let tasks = group_attempts(source.history.events());
+        let task = match self {
+            Self::First => tasks.first(),
+            Self::Activity(name) => tasks.iter().find(|task| is_activity(task, name)),
+            Self::Unfinished => tasks
+                .iter()
+                .rfind(|task| is_unfinished(task, source.status())),
+        };
+        task?.first.event_id.try_into().ok()
+    }
+}
+
+fn is_activity(task: &TaskAttempts<'_>, name: &str) -> bool {
+    matches!(
+        &task.first.event_type,
+        Some(EventType::TaskScheduled(activity)) if activity.name == name
+    )
+}
+
+/// Whether this task has kept an instance with this final status from completing.
+fn is_unfinished(task: &TaskAttempts<'_>, status: OrchestrationStatus) -> bool {
+    let is_timer = matches!(task.first.event_type, Some(EventType::TimerCreated(_)));
+    match task.progress() {
+        TaskProgress::Failed => status == OrchestrationStatus::Failed,
+        TaskProgress::Open | TaskProgress::Retrying => {
+            status == OrchestrationStatus::Terminated && !is_timer
+        }
+        TaskProgress::Succeeded => false,
+    }
+}
+
 /// Builds the request that creates the copy. `request` must name both instances.
 ///
 /// # Errors
 ///
-/// The source runs or is a child, or the request does not fit the event that it names.
+/// The source runs or is a child, the request does not fit the event that it names, or the events
+/// to keep do not fit into an inbox.
 pub fn copy(
     source: &Execution,
     request: &RerunWorkflowFromEventRequest,
+    later_events: LaterEvents,
 ) -> Result<InstanceOperation, InstanceRefusal> {
     let RerunWorkflowFromEventRequest {
         source_instance_id: id,
@@ -59,13 +124,43 @@ pub fn copy(
     }
     apply_overrides(&mut events[position], request)?;
 
+    let kept_events = match later_events {
+        // An event that arrived during the last turn is still in the inbox.
+        LaterEvents::Keep => events_to_keep(history[position..].iter().chain(&source.inbox))?,
+        LaterEvents::Drop => Vec::new(),
+    };
+
     let next = history
         .get(position + 1)
         .and_then(|event| event.event_type.as_ref());
     Ok(InstanceOperation::Rerun(InstanceRerun {
         events,
         needs_turn: !matches!(next, Some(EventType::WorkflowStarted(_))),
+        kept_events,
     }))
+}
+
+/// Collects the external events, and checks that they fit into an inbox.
+fn events_to_keep<'a>(
+    events: impl Iterator<Item = &'a HistoryEvent>,
+) -> Result<Vec<EventRaisedEvent>, InstanceRefusal> {
+    let mut kept = Vec::new();
+    let mut bytes = 0;
+    for event in events {
+        if let Some(EventType::EventRaised(raised)) = &event.event_type {
+            kept.push(raised.clone());
+            bytes += event.encoded_len();
+        }
+    }
+
+    check_limit("events to keep", kept.len(), MAX_INBOX_EVENTS)
+        .and(check_limit(
+            "bytes of events to keep",
+            bytes,
+            MAX_INBOX_BYTES,
+        ))
+        .map_err(|over| Invalid.because(format!("{over}; choose a later step, or drop them")))?;
+    Ok(kept)
 }
 
 /// Applies the request's input and child id to the task that runs again.
@@ -148,13 +243,20 @@ pub(crate) fn begin(
         execution.history.push(event);
     }
 
+    for event in rerun.kept_events {
+        // No worker can empty this inbox yet, so a full one is no reason to try again.
+        execution
+            .signal(scope, EventType::EventRaised(event))
+            .map_err(|refusal| Invalid.because(refusal))?;
+    }
+
     let open: Vec<i32> = execution
         .history
         .open_tasks()
         .map(|task| task.event_id)
         .collect();
     let now = scope.now;
-    let reserved_bytes = 0;
+    let reserved_bytes = execution.inbox_bytes;
     let mut recorder = ActionRecorder::new(scope, &mut execution.history, now, reserved_bytes);
     let launched = open
         .into_iter()

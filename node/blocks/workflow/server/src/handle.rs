@@ -23,7 +23,7 @@ use callboard_workflow_core::requests::{
     AwaitedStatus, Insistence, InstanceChange, InstanceOperation, InstancePrecondition,
     InstanceStart, Payloads, TaskResult, TreeReach,
 };
-use callboard_workflow_core::rerun;
+use callboard_workflow_core::rerun::{self, LaterEvents};
 use prometheus::proto::{MetricFamily, MetricType};
 
 use crate::access::WorkflowAccess;
@@ -327,7 +327,8 @@ impl Workflows {
         }
     }
 
-    /// Starts a copy of an ended instance at one of its tasks. Returns the id of the copy.
+    /// Starts a copy of an ended instance at one of its tasks. Returns the id of the copy. As in
+    /// Dapr, the copy does not get the events that arrived after that task.
     ///
     /// # Errors
     ///
@@ -350,6 +351,16 @@ impl Workflows {
 
         request.source_instance_id = source.id.to_string();
         request.new_instance_id = Some(id.clone());
+
+        let execution = self.rerun_source(source).await?;
+        let copy = rerun::copy(&execution, &request, LaterEvents::Drop)?;
+        self.start_copy(&source.workflow_app().instance(id.as_str()), copy)
+            .await?;
+        Ok(id)
+    }
+
+    /// Reads the execution that a rerun copies, and checks the precondition.
+    pub(crate) async fn rerun_source(&self, source: &InstanceKey) -> Result<Execution, Error> {
         let missing = || {
             InstanceRefusalKind::NotFound.because(format!(
                 "workflow instance does not exist with ID '{}'",
@@ -359,15 +370,16 @@ impl Workflows {
         let rows = self.context.client.rows(source).await?;
         let execution = Execution::load(source, &rows)?.ok_or_else(missing)?;
         execution.check_precondition(self.precondition.as_ref())?;
+        Ok(execution)
+    }
 
-        let copy = rerun::copy(&execution, &request)?;
-        self.change(
-            &source.workflow_app().instance(id.as_str()),
-            copy,
-            Insistence::Normal,
-        )
-        .await?;
-        Ok(id)
+    /// Creates an instance from the result of [`rerun::copy`].
+    pub(crate) async fn start_copy(
+        &self,
+        key: &InstanceKey,
+        copy: InstanceOperation,
+    ) -> Result<(), Error> {
+        self.change(key, copy, Insistence::Normal).await
     }
 
     /// Returns the events of the past turns.
@@ -386,6 +398,14 @@ impl Workflows {
     /// The instance does not exist.
     pub async fn describe(&self, key: &InstanceKey) -> Result<InstanceDescription, Error> {
         self.context.client.describe(key).await
+    }
+
+    /// Describes an instance without reading its children, so it finds no lost child.
+    pub(crate) async fn describe_alone(
+        &self,
+        key: &InstanceKey,
+    ) -> Result<InstanceDescription, Error> {
+        self.context.client.describe_alone(key).await
     }
 
     /// Stores the result of an activity. One that no task waits for is dropped.

@@ -3,7 +3,7 @@
 
 use callboard_types::Timestamp;
 use callboard_util::human;
-use callboard_workflow_core::description::{InstanceWait, WaitReason};
+use callboard_workflow_core::description::{InstanceWait, RetriedTask, WaitReason};
 use chrono::DateTime;
 
 /// The maximum length of a name or a description.
@@ -68,8 +68,15 @@ pub fn sentence(
         .map(|limit| format!(", which is under a concurrency limit of {limit}"))
         .unwrap_or_default();
 
+    let (preposition, error_clause) = if let WaitReason::Retry { last_error, .. } = &first.reason {
+        let error = human::ellipsize(last_error, MAX_NAME_CHARS);
+        ("to", format!(" The last error: {error}"))
+    } else {
+        ("for", String::new())
+    };
+
     let text = format!(
-        "Since {} it waits for {}{limit_clause}{others}.",
+        "Since {} it waits {preposition} {}{limit_clause}{others}.{error_clause}",
         format_time(first.since, now),
         describe_reason(&first.reason, now)
     );
@@ -87,6 +94,7 @@ fn worker_app<'a>(reason: &'a WaitReason, instance_app: &'a str) -> Option<&'a s
         | WaitReason::Suspended
         | WaitReason::LostChild { .. }
         | WaitReason::ScheduledStart { .. }
+        | WaitReason::Retry { .. }
         | WaitReason::Event { .. }
         | WaitReason::Timer { .. } => None,
     }
@@ -108,6 +116,19 @@ fn describe_reason(reason: &WaitReason, now: Timestamp) -> String {
         ),
         WaitReason::ScheduledStart { at } => format!("its start at {}", format_time(*at, now)),
         WaitReason::Turn => "its code to run".to_owned(),
+        WaitReason::Retry {
+            at, task, attempts, ..
+        } => {
+            let task = match task {
+                RetriedTask::Activity(name) => format!("the activity {}", quoted(name)),
+                RetriedTask::Child(name) => format!("the child workflow {}", quoted(name)),
+            };
+            let attempts = human::pluralize(attempts, "attempt", "attempts");
+            format!(
+                "retry {task} at {}, after {attempts}",
+                format_time(*at, now)
+            )
+        }
         WaitReason::Activity { name, .. } => format!("the activity {}", quoted(name)),
         WaitReason::Delivery { id, .. } => {
             format!("a message to reach the instance {}", quoted(id))
@@ -194,6 +215,19 @@ mod tests {
             said(vec![stall, activity("bank")]),
             (true, stalled.to_owned())
         );
+    }
+
+    #[test]
+    fn a_retry_has_its_attempts_and_its_last_error() {
+        let retry = WaitReason::Retry {
+            at: Timestamp::from_secs(240),
+            task: RetriedTask::Activity("pay".to_owned()),
+            attempts: 3,
+            last_error: "card declined".to_owned(),
+        };
+        let text = "Since 00:01:00 UTC it waits to retry the activity `pay` at 00:04:00 UTC, after \
+                    3 attempts. The last error: card declined";
+        assert_eq!(said(vec![retry]), (false, text.to_owned()));
     }
 
     #[test]
