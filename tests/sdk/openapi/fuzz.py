@@ -26,7 +26,7 @@ CHECKS = [checks.status_code_conformance, checks.content_type_conformance, check
 # The node keeps what these read only for a short time.
 FIRST = ["ReadBackupChanges", "ListCalls", "GetTrace"]
 # These remove data, hold it, or end the node. They come behind all others, in this order.
-LAST = """SendBackLetters SeekConsumerGroup TerminateWorkflow PurgeWorkflow PurgeWorkflows
+LAST = """SendBackLetters SeekConsumerGroup TerminateWorkflow PurgeWorkflow ChangeWorkflows
     RedeliverParked DiscardParked PurgeTopic RemoveConsumerGroup DeleteReminders DeleteActorValue DeleteActor
     DeleteSetting DeleteKieValue ShareName MoveName FreeName RaiseRevisions BeginRestore RestoreRegistryRows
     RecordRestoreProgress CompleteRestore AbandonRestore SplitPartitions
@@ -47,12 +47,15 @@ MORE_NAMES = {
     "SeekConsumerGroup": {"to": "oldest"},
     "FireReminders": {"type": "Cart"},
     "DeleteReminders": {"type": "Cart"},
+    "GetWorkflowPayload": {"payload": "input"},
+    "ChangeWorkflows": {"action": "terminate"},
     "TraceProxy": {"name": "shop-api"},
 }
 PLAN = dict(manifest="m", time=1, namespace="", types=[], ids=[], withoutReminders=False, withoutTopics=False)
 BODIES = {
     "RaiseRevisions": 1000,
     **dict.fromkeys(["SetEnvironment", "RunWorkflow", "RaiseWorkflowEvent", "TerminateWorkflow"], b"{}"),
+    "ChangeWorkflows": b"{}",
     "ImportActorType": {"namespace": "default", "actorType": "Order", "app": "shop"},
     "BeginRestore": {"plan": PLAN, "sequence": "s", "overwrite": True, "highest": 1},
 }
@@ -103,7 +106,7 @@ def fill():
     ask("POST", f"{mary}/reminders/expire", {"dueTime": "0s"})
     ask("POST", f"{mary}/timers/refresh", {"dueTime": "1h", "period": "1h"})
     ask("POST", "/v1.0-alpha1/jobs/report", {"schedule": "@every 24h", "data": {}})
-    ask("POST", "/cluster/v1/workflows?app=shop&name=order&id=mary")
+    ask("POST", "/cluster/v1/workflows?app=shop&name=order&id=mary", "tea")
     for topic in ["orders", "orders", "unread"]:
         ask("POST", f"/v1.0/publish/events/{topic}", {"cents": 100})
     NAMES["event"] = first_row("/cluster/v1/topics/parked?pubsub=events&topic=orders&group=shop", "events")["event"]

@@ -160,9 +160,13 @@ routes! {
         ListWorkflows: GET "workflows", Read, NoBody => Json<WorkflowPage>, held_by_restore = true;
         RunWorkflow: POST "workflows", Change, Utf8Text => Json<WorkflowAddress>,
             refuses_empty = true;
-        PurgeWorkflows: DELETE "workflows", Change, NoBody => Json<PurgedWorkflows>,
+        CountWorkflows: GET "workflows/counts", Read, NoBody => Json<WorkflowCounts>,
+            held_by_restore = true;
+        ListWorkflowWorkers: GET "workflows/workers", Read, NoBody => Json<WorkflowWorkerList>;
+        ChangeWorkflows: POST "workflows/change", Change, Utf8Text => Json<ChangedWorkflows>,
             refuses_empty = true, held_by_restore = true;
         GetWorkflow: GET "workflow", Read, NoBody => Json<WorkflowDetails>;
+        GetWorkflowPayload: GET "workflow/payload", Read, NoBody => Binary;
         PurgeWorkflow: DELETE "workflow", Change, NoBody => NoBody, refuses_empty = true;
         RaiseWorkflowEvent: POST "workflow/raise", Change, Utf8Text => NoBody, refuses_empty = true;
         SuspendWorkflow: POST "workflow/suspend", Change, Utf8Text => NoBody, refuses_empty = true;

@@ -2,7 +2,10 @@
 //! waits for.
 //!
 //! The read-only token of the reader role gives access to inputs, outputs and errors, as it does to
-//! state. Long ones are truncated, and end with an ellipsis. Times are RFC 3339.
+//! state. Long ones are truncated, and end with an ellipsis; a route of its own returns them
+//! in full. Times are RFC 3339.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -99,6 +102,30 @@ pub struct WorkflowLine {
     pub custom_status: Option<String>,
     /// The message of the error with which it has failed.
     pub failure: Option<String>,
+    /// Why it is blocked: it is stalled, or has work for an app that has no worker. Only a search
+    /// with `diagnose` sets this.
+    pub blocked: Option<String>,
+}
+
+/// The number of instances with each status.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct WorkflowCounts {
+    /// One count for each status.
+    pub counts: Vec<WorkflowCount>,
+}
+
+/// The number of instances with one status.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct WorkflowCount {
+    /// The status.
+    pub status: WorkflowPhase,
+    /// How many instances have it.
+    pub count: u64,
+    /// Whether counting has stopped at a limit, so that there may be more.
+    pub is_lower_bound: bool,
 }
 
 /// One instance, with a page of its history.
@@ -122,6 +149,10 @@ pub struct WorkflowDetails {
     pub error: Option<String>,
     /// One page of the history, oldest first.
     pub events: Vec<WorkflowEventLine>,
+    /// One page of the steps, oldest first, if the request asks for them.
+    pub steps: Vec<WorkflowStepLine>,
+    /// The milliseconds from its first event to its end, or to now if it has not ended.
+    pub duration_ms: f64,
     /// The cursor of the next page of its history, or `None` on the last page.
     pub next: Option<String>,
 }
@@ -187,14 +218,185 @@ impl WorkflowEventLine {
     }
 }
 
-/// The result of a purge.
+/// One line of a timeline: an activity, a timer or a child with all its attempts, or an event
+/// that takes no time.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct PurgedWorkflows {
-    /// The ids of the deleted instances. Their children are deleted with them.
-    pub purged: Vec<String>,
-    /// The id and the reason for each instance that was not deleted.
+#[serde(rename_all = "camelCase")]
+pub struct WorkflowStepLine {
+    /// A readable title, such as `Activity` or `Event received`.
+    pub title: String,
+    /// The number of its first attempt. A rerun can begin there.
+    pub step: Option<i32>,
+    /// The name of the workflow, activity, timer or event.
+    pub name: Option<String>,
+    /// The other app that runs the step.
+    pub app: Option<String>,
+    /// The child of the first attempt, or the instance that it starts or sends an event to.
+    pub instance: Option<WorkflowAddress>,
+    /// How far it has come.
+    pub state: WorkflowStepState,
+    /// How many attempts have begun. An event has none.
+    pub attempts: u32,
+    /// When it began.
+    pub at: String,
+    /// The milliseconds from the first event of the instance to `at`.
+    pub start_ms: f64,
+    /// How long it took or has taken so far, with all attempts. `None` for an event.
+    pub duration_ms: Option<f64>,
+    /// When the timer or the next attempt is due, if the instance waits for that.
+    pub due_at: Option<String>,
+    /// The input of a step, or the data of an event.
+    pub input: Option<WorkflowExcerpt>,
+    /// The result of the step.
+    pub output: Option<WorkflowExcerpt>,
+    /// The error of the latest attempt that has failed, also if a later one has succeeded.
+    pub error: Option<WorkflowExcerpt>,
+}
+
+/// How far a step has come.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum WorkflowStepState {
+    /// The step has succeeded, or the event has happened.
+    #[default]
+    Done,
+    /// The event is accepted, and waits for the next turn.
+    Queued,
+    /// The instance waits for the step.
+    Open,
+    /// The latest attempt has failed, and another one is planned.
+    Retrying,
+    /// The last attempt has failed.
+    Failed,
+    /// The instance has ended before the step.
+    Abandoned,
+}
+
+/// The beginning of an input, an output or an error.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct WorkflowExcerpt {
+    /// The text, which is truncated if it is long.
+    pub text: String,
+    /// The parameter `payload` that reads the whole text.
+    pub payload: String,
+}
+
+/// The workflow workers of the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct WorkflowWorkerList {
+    /// One line for each node that has had a worker, ordered by namespace, app and node.
+    pub workers: Vec<WorkflowWorkerLine>,
+}
+
+/// The workers of one node.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct WorkflowWorkerLine {
+    /// The namespace of their app.
+    pub namespace: String,
+    /// Their app.
+    pub app: String,
+    /// The name of the node.
+    pub node: String,
+    /// How many workers are connected. Each has one stream.
+    pub streams: usize,
+    /// The size of the largest history or activity that a worker gets.
+    pub max_item_bytes: u64,
+    /// The limits for workflow functions.
+    pub workflow_limits: WorkflowConcurrencyLimits,
+    /// The limits for activities.
+    pub activity_limits: WorkflowConcurrencyLimits,
+}
+
+/// How many workflow functions or activities of an app may run at a time.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct WorkflowConcurrencyLimits {
+    /// The limit at one node.
+    pub per_node: Option<u32>,
+    /// The limit at all nodes of the app together.
+    pub global: Option<u32>,
+    /// The limits for single names, at all nodes of the app together.
+    pub by_name: BTreeMap<String, u32>,
+}
+
+/// What a change by filter does with each instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum BulkAction {
+    /// Ends instances that have not ended, with their children.
+    Terminate,
+    /// Suspends pending and running instances.
+    Suspend,
+    /// Resumes suspended instances.
+    Resume,
+    /// Starts a copy of each failed instance. The filter may name another terminal status.
+    Rerun,
+    /// Deletes ended instances, with their children.
+    Purge,
+}
+
+impl BulkAction {
+    /// Whether the action can change an instance with this status, without force.
+    pub const fn applies_to(self, status: WorkflowPhase) -> bool {
+        match self {
+            Self::Terminate => !status.has_ended(),
+            Self::Suspend => matches!(status, WorkflowPhase::Pending | WorkflowPhase::Running),
+            Self::Resume => matches!(status, WorkflowPhase::Suspended),
+            Self::Rerun | Self::Purge => status.has_ended(),
+        }
+    }
+
+    /// Returns the verb that asks for the action, such as `Purge`.
+    pub const fn verb(self) -> &'static str {
+        match self {
+            Self::Terminate => "Terminate",
+            Self::Suspend => "Suspend",
+            Self::Resume => "Resume",
+            Self::Rerun => "Rerun",
+            Self::Purge => "Purge",
+        }
+    }
+
+    /// Returns the verb that reports the action, such as `Purged`.
+    pub const fn past_tense(self) -> &'static str {
+        match self {
+            Self::Terminate => "Terminated",
+            Self::Suspend => "Suspended",
+            Self::Resume => "Resumed",
+            Self::Rerun => "Reran",
+            Self::Purge => "Purged",
+        }
+    }
+}
+
+/// The result of a change by filter, for one page of instances.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct ChangedWorkflows {
+    /// The instances that were changed, or that a dry run would change.
+    pub changed: Vec<ChangedWorkflow>,
+    /// The id and the reason for each instance that was left out on purpose.
+    pub skipped: Vec<String>,
+    /// The id and the error for each instance whose change has failed.
     pub failed: Vec<String>,
     /// The cursor of the next page, or `None` on the last page.
     pub next: Option<String>,
+}
+
+/// An instance that a change by filter has reached.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct ChangedWorkflow {
+    /// The id of the instance.
+    pub id: String,
+    /// The id of its copy, if the action is a rerun.
+    pub copy: Option<String>,
 }

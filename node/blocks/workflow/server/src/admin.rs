@@ -1,162 +1,59 @@
 //! The handlers of the cluster API for workflows, which the CLI and the console call.
 //!
-//! No access policy applies to an operator, who may also terminate a stalled instance. `timeline`
-//! presents a history, `waiting` says what an instance waits for, and `times` parses the times in
-//! requests.
+//! No access policy applies to an operator, who may also terminate a stalled instance.
+//!
+//! ```text
+//!   listing    searches and counts instances, and lists the workers
+//!   bulk       applies one action to all instances that match a filter
+//!   reruns     chooses the step and the id of a rerun
+//!   timeline   presents the state and the events of an instance
+//!   steps      presents its history as steps, with their attempts and durations
+//!   payloads   finds an input, an output or an error in full
+//!   waiting    says what an instance waits for
+//!   times      parses the times in requests
+//! ```
 
-use callboard_actors::admin::errors::read_failed;
+use bytes::Bytes;
 use callboard_actors::admin::namespaces::choose_namespace;
-use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{
-    GetWorkflow, ListWorkflows, PurgeWorkflow, PurgeWorkflows, RaiseWorkflowEvent, RerunWorkflow,
-    ResumeWorkflow, RunWorkflow, SuspendWorkflow, TerminateWorkflow,
+    GetWorkflow, GetWorkflowPayload, PurgeWorkflow, RaiseWorkflowEvent, ResumeWorkflow,
+    RunWorkflow, SuspendWorkflow, TerminateWorkflow,
 };
-use callboard_admin::workflows::{
-    PurgedWorkflows, WorkflowAddress, WorkflowDetails, WorkflowPage, WorkflowPhase,
-};
+use callboard_admin::workflows::{WorkflowAddress, WorkflowDetails};
 use callboard_base::clock;
 use callboard_handler::cursor::invalid_cursor;
 use callboard_handler::errors::try_later;
 use callboard_http::error::{ApiCode, ApiError};
-use callboard_proto::taskhub::{CreateInstanceRequest, RerunWorkflowFromEventRequest};
+use callboard_proto::taskhub::CreateInstanceRequest;
+use callboard_workflow_core::description::InstanceWait;
 use callboard_workflow_core::events::{to_wire, uuid};
 use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::refusal::InstanceRefusalKind;
 use callboard_workflow_core::requests::{Insistence, Payloads, TreeReach};
-use futures_util::{StreamExt, stream};
 use serde::de::IgnoredAny;
 
+pub use self::bulk::change_all;
+pub use self::listing::{count, list, list_workers};
+pub use self::reruns::rerun;
+use self::steps::StepTimeline;
+use self::waiting::WaitSentence;
 use crate::api::WorkflowApi;
 use crate::api::operations::instance::check_name;
 use crate::error::Error;
-use crate::search::{FoundInstance, InstanceQuery, SearchError, SearchPage};
 
+mod bulk;
+mod listing;
+mod payloads;
+mod reruns;
+mod steps;
 mod timeline;
 mod times;
 mod waiting;
 
-/// How many instances of a page are read or purged at a time.
+/// How many instances of a page are read or changed at a time.
 const MAX_CONCURRENT: usize = 16;
 
-/// Lists one page of the instances that match the request.
-///
-/// # Errors
-///
-/// A parameter is invalid, or an owner does not respond.
-pub async fn list(api: &WorkflowApi, request: ListWorkflows) -> Result<WorkflowPage, ApiError> {
-    let statuses = Vec::from_iter(request.status);
-    let SearchPage { items, next } = search(api, request, statuses).await?;
-
-    let line = |found: FoundInstance| async move {
-        timeline::found_line(&found, api.workflows.get(&found.key, Payloads::With).await)
-    };
-    let lines: Vec<_> = stream::iter(items)
-        .map(line)
-        .buffered(MAX_CONCURRENT)
-        .collect()
-        .await;
-
-    Ok(WorkflowPage {
-        instances: lines.into_iter().flatten().collect(),
-        next,
-    })
-}
-
-/// Purges one page of the instances that match the request.
-///
-/// # Errors
-///
-/// A parameter is invalid, or the search fails. The response lists the purges that have failed.
-pub async fn purge_all(
-    api: &WorkflowApi,
-    request: PurgeWorkflows,
-) -> Result<PurgedWorkflows, ApiError> {
-    let PurgeWorkflows {
-        namespace,
-        app,
-        name,
-        status,
-        since,
-        before,
-        force,
-        after,
-    } = request;
-    let statuses = statuses_to_purge(status, force)?;
-
-    let limit = PageLimit::default();
-    let filter = ListWorkflows {
-        namespace,
-        app: Some(app),
-        id_prefix: None,
-        name,
-        status,
-        since,
-        before,
-        limit,
-        after,
-    };
-    let SearchPage { items, next } = search(api, filter, statuses).await?;
-
-    let insistence = if force {
-        Insistence::Forced
-    } else {
-        Insistence::Normal
-    };
-    let purge = |found: FoundInstance| async move {
-        let workflows = api
-            .workflows
-            .for_operator()
-            .with_precondition(Some(found.precondition()));
-        (
-            found.key.id.to_string(),
-            workflows
-                .purge(&found.key, TreeReach::Recursive, insistence)
-                .await,
-        )
-    };
-
-    let mut page = PurgedWorkflows {
-        next,
-        ..PurgedWorkflows::default()
-    };
-    let outcomes: Vec<_> = stream::iter(items)
-        .map(purge)
-        .buffered(MAX_CONCURRENT)
-        .collect()
-        .await;
-    for (id, outcome) in outcomes {
-        match outcome {
-            Ok(_) => page.purged.push(id),
-            // The purge of its parent came first.
-            Err(Error::Refused(refusal)) if refusal.kind() == InstanceRefusalKind::NotFound => {
-                page.purged.push(id)
-            }
-            Err(error) => page.failed.push(format!("{id}: {error}")),
-        }
-    }
-    Ok(page)
-}
-
-/// Returns the statuses that a purge selects. By default, these are the statuses of ended
-/// instances.
-fn statuses_to_purge(
-    status: Option<WorkflowPhase>,
-    force: bool,
-) -> Result<Vec<WorkflowPhase>, ApiError> {
-    match status {
-        Some(status) if force || status.has_ended() => Ok(vec![status]),
-        Some(status) => Err(ApiError::bad_request(format!(
-            "a purge of {} needs force",
-            status.name()
-        ))),
-        None => Ok(WorkflowPhase::ALL
-            .into_iter()
-            .filter(|status| status.has_ended())
-            .collect()),
-    }
-}
-
-/// Describes an instance, with one page of its timeline.
+/// Describes an instance, with one page of its events or steps.
 ///
 /// # Errors
 ///
@@ -167,33 +64,45 @@ pub async fn details(api: &WorkflowApi, request: GetWorkflow) -> Result<Workflow
         Some(cursor) => cursor.parse().map_err(|_| invalid_cursor())?,
         None => 0,
     };
+    let page = first..first.saturating_add(request.limit.0);
     let description = api.workflows.describe(&key).await.map_err(api_error)?;
 
-    let workers = api.workflows.workers().directory().borrow().clone();
-    let no_worker_since = |app: &str, since| {
-        let absent_since = workers.absent_since(&key.namespace, app).unwrap_or(since);
-        (!workers.has_workers(&key.namespace, app)).then_some(absent_since)
-    };
-    let activity_limit = |app: &str, name: &str| workers.activity_limit(&key.namespace, app, name);
-    let sentence = waiting::sentence(
-        &key.app,
-        &description.waits,
-        no_worker_since,
-        activity_limit,
-        clock::wall(),
-    );
+    let mut details = timeline::details(&key, &description.state);
+    if let Some(sentence) = wait_sentence(api, &key, &description.waits) {
+        details.is_blocked = sentence.is_blocked;
+        details.waiting = Some(sentence.text);
+    }
 
-    Ok(WorkflowDetails {
-        is_blocked: sentence
-            .as_ref()
-            .is_some_and(|sentence| sentence.is_blocked),
-        waiting: sentence.map(|sentence| sentence.text),
-        ..timeline::details(
-            &key,
-            &description,
-            first..first.saturating_add(request.limit.0),
-        )
-    })
+    let steps = StepTimeline::new(&key.app, &description, clock::wall());
+    details.duration_ms = steps.duration_ms();
+    let total = if request.steps {
+        details.steps = steps.lines(page.clone());
+        steps.line_count()
+    } else {
+        details.events = timeline::event_lines(&key.app, &description, page.clone());
+        description.history.len() + description.inbox.len()
+    };
+    details.next = (page.end < total).then(|| page.end.to_string());
+    Ok(details)
+}
+
+/// Returns one input, output or error of an instance in full.
+///
+/// # Errors
+///
+/// A parameter is invalid, the instance or the payload does not exist, or the owner does not
+/// respond.
+pub async fn payload(api: &WorkflowApi, request: GetWorkflowPayload) -> Result<Bytes, ApiError> {
+    let key = instance_key(api, request.namespace, request.app, request.id)?;
+    let description = api
+        .workflows
+        .describe_alone(&key)
+        .await
+        .map_err(api_error)?;
+
+    payloads::find(&description, &request.payload)
+        .map(Bytes::from)
+        .ok_or_else(|| ApiError::new(ApiCode::NotFound, "the instance has no such payload"))
 }
 
 /// Starts an instance with the JSON `input`.
@@ -301,39 +210,6 @@ pub async fn terminate(
         .map_err(api_error)
 }
 
-/// Starts a new instance from a step of another one.
-///
-/// # Errors
-///
-/// A parameter is invalid, the instance cannot be rerun from that step, or an owner does not
-/// respond.
-pub async fn rerun(
-    api: &WorkflowApi,
-    request: RerunWorkflow,
-    input: String,
-) -> Result<WorkflowAddress, ApiError> {
-    let key = instance_key(api, request.namespace, request.app.clone(), request.id)?;
-    let input = json_payload(input)?;
-    let event_id = match request.step {
-        Some(step) => step,
-        // Look the first step up, because some SDKs count from 0, and some from 1.
-        None => timeline::first_step(&api.workflows.history(&key).await.map_err(api_error)?)
-            .unwrap_or_default(),
-    };
-
-    let rerun = RerunWorkflowFromEventRequest {
-        event_id,
-        new_instance_id: request.new_id,
-        overwrite_input: input.is_some(),
-        input,
-        ..Default::default()
-    };
-    Ok(WorkflowAddress {
-        app: request.app,
-        id: api.workflows.rerun(&key, rerun).await.map_err(api_error)?,
-    })
-}
-
 /// Deletes an instance and its children.
 ///
 /// # Errors
@@ -342,62 +218,42 @@ pub async fn rerun(
 /// not respond.
 pub async fn purge(api: &WorkflowApi, request: PurgeWorkflow) -> Result<(), ApiError> {
     let key = instance_key(api, request.namespace, request.app, request.id)?;
-    let insistence = if request.force {
-        Insistence::Forced
-    } else {
-        Insistence::Normal
-    };
     api.workflows
         .for_operator()
-        .purge(&key, TreeReach::Recursive, insistence)
+        .purge(&key, TreeReach::Recursive, insistence(request.force))
         .await
         .map(drop)
         .map_err(api_error)
 }
 
-/// Finds one page of instances. `statuses` replaces the status of the filter. If it is empty, all
-/// match.
-async fn search(
+/// Says what an instance waits for, given the workers that this node knows.
+fn wait_sentence(
     api: &WorkflowApi,
-    filter: ListWorkflows,
-    statuses: Vec<WorkflowPhase>,
-) -> Result<SearchPage<FoundInstance>, ApiError> {
-    let now = clock::wall();
-    // With an app, default to this node's namespace, so that a listing shows exactly what a purge
-    // with the same filter deletes.
-    let default_namespace = filter
-        .app
-        .is_some()
-        .then(|| api.actors.namespace().to_owned());
-    let query = InstanceQuery {
-        namespace: filter.namespace.or(default_namespace),
-        app: filter.app,
-        name: filter.name,
-        statuses: statuses
-            .into_iter()
-            .map(|status| timeline::wire_status(status).into())
-            .collect(),
-        created_from: filter
-            .since
-            .map(|text| times::parse_past("since", &text, now))
-            .transpose()?,
-        created_before: filter
-            .before
-            .map(|text| times::parse_past("before", &text, now))
-            .transpose()?,
-        limit: filter.limit.0,
-        cursor: filter.after,
-        id_prefix: filter.id_prefix.unwrap_or_default(),
+    key: &InstanceKey,
+    waits: &[InstanceWait],
+) -> Option<WaitSentence> {
+    let workers = api.workflows.workers().directory().borrow().clone();
+    let no_worker_since = |app: &str, since| {
+        let absent_since = workers.absent_since(&key.namespace, app).unwrap_or(since);
+        (!workers.has_workers(&key.namespace, app)).then_some(absent_since)
     };
+    let activity_limit = |app: &str, name: &str| workers.activity_limit(&key.namespace, app, name);
 
-    api.workflows
-        .search()
-        .find(&query)
-        .await
-        .map_err(|error| match error {
-            SearchError::InvalidCursor => invalid_cursor(),
-            SearchError::Actors(error) => read_failed(error),
-        })
+    waiting::sentence(
+        &key.app,
+        waits,
+        no_worker_since,
+        activity_limit,
+        clock::wall(),
+    )
+}
+
+const fn insistence(force: bool) -> Insistence {
+    if force {
+        Insistence::Forced
+    } else {
+        Insistence::Normal
+    }
 }
 
 fn instance_key(

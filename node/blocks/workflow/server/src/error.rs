@@ -26,7 +26,12 @@ impl Error {
 
     /// Whether the instance has refused the request because it is corrupt.
     pub(crate) fn is_corruption(&self) -> bool {
-        matches!(self, Self::Refused(refusal) if refusal.kind() == InstanceRefusalKind::Corrupt)
+        self.is_refusal(InstanceRefusalKind::Corrupt)
+    }
+
+    /// Whether the instance has refused the request for this kind of reason.
+    pub(crate) fn is_refusal(&self, kind: InstanceRefusalKind) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.kind() == kind)
     }
 }
 

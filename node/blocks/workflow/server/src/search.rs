@@ -4,15 +4,16 @@
 //! them. A cursor is a position in an order that all partitions share, so it stays valid when they
 //! move or split.
 //!
-//! At an owner, `service` takes the calls, `scan` reads the index, `corruption` checks suspect
-//! instances, and `problems` reports stuck ones to operators.
+//! At an owner, `service` takes the calls, `scan` reads the index, `count` counts its entries,
+//! `corruption` checks suspect instances, and `problems` reports stuck ones to operators.
 
 mod corruption;
+mod count;
 mod problems;
 mod scan;
 mod service;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -20,11 +21,15 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use callboard_actors::Actors;
 use callboard_proto::calls::workflow_search::Listing;
 use callboard_proto::calls::{WorkflowMatch, WorkflowSearch};
+use callboard_proto::taskhub::WorkflowState;
 use callboard_types::Timestamp;
+use callboard_workflow_core::events::from_wire;
 use callboard_workflow_core::index::position_at;
 use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
 use callboard_workflow_core::requests::InstancePrecondition;
 
+pub use self::count::InstanceCount;
+use self::count::WorkflowCountRequest;
 pub(crate) use self::problems::WorkflowProblems;
 use self::scan::MAX_PAGE;
 use self::service::SearchService;
@@ -51,6 +56,41 @@ pub struct InstanceQuery {
     pub limit: usize,
     /// [`SearchPage::next`] of the page before.
     pub cursor: Option<String>,
+}
+
+impl InstanceQuery {
+    /// Whether the instance with this key and state matches the filter.
+    pub fn matches(&self, key: &InstanceKey, state: &WorkflowState) -> bool {
+        let allows =
+            |filter: &Option<String>, name: &str| filter.as_deref().is_none_or(|only| only == name);
+        let created = from_wire(state.created_timestamp);
+
+        allows(&self.namespace, &key.namespace)
+            && allows(&self.app, &key.app)
+            && allows(&self.name, &state.name)
+            && key.id.starts_with(&self.id_prefix)
+            && (self.statuses.is_empty() || self.statuses.contains(&state.workflow_status))
+            && self.created_from.is_none_or(|from| from <= created)
+            && self.created_before.is_none_or(|before| created < before)
+    }
+
+    /// Converts the filter to the request for an owner, which has no limit yet.
+    fn to_search(&self) -> WorkflowSearch {
+        // Newer instances sort first, so the bounds swap.
+        let earlier_than =
+            |at: Timestamp| position_at(Timestamp::from_micros(at.as_micros().saturating_sub(1)));
+
+        WorkflowSearch {
+            namespace: self.namespace.clone(),
+            app: self.app.clone(),
+            name: self.name.clone(),
+            statuses: self.statuses.clone(),
+            id_prefix: self.id_prefix.clone(),
+            from: self.created_before.map(earlier_than).unwrap_or_default(),
+            until: self.created_from.map(earlier_than),
+            ..Default::default()
+        }
+    }
 }
 
 /// An instance that matches a query.
@@ -132,34 +172,6 @@ impl InstanceSearch {
         &self,
         query: &InstanceQuery,
     ) -> Result<SearchPage<FoundInstance>, SearchError> {
-        let InstanceQuery {
-            namespace,
-            app,
-            name,
-            statuses,
-            id_prefix,
-            created_from,
-            created_before,
-            limit,
-            cursor,
-        } = query.clone();
-
-        // Newer instances sort first, so the bounds swap.
-        let earlier_than =
-            |at: Timestamp| position_at(Timestamp::from_micros(at.as_micros().saturating_sub(1)));
-        let from = created_before.map(earlier_than).unwrap_or_default();
-        let until = created_from.map(earlier_than);
-        let search = WorkflowSearch {
-            namespace,
-            app,
-            name,
-            statuses,
-            id_prefix,
-            from,
-            until,
-            ..Default::default()
-        };
-
         let found = |found: WorkflowMatch| FoundInstance {
             key: InstanceKey::new(found.namespace, found.app, found.id),
             name: found.name,
@@ -167,7 +179,41 @@ impl InstanceSearch {
             created: Timestamp::from_micros(found.created),
             updated: Timestamp::from_micros(found.updated),
         };
-        self.page(search, cursor.as_deref(), limit, found).await
+        self.page(
+            query.to_search(),
+            query.cursor.as_deref(),
+            query.limit,
+            found,
+        )
+        .await
+    }
+
+    /// Counts the matching instances by the number of their status, up to a limit. It ignores the
+    /// prefix of ids, and the page.
+    ///
+    /// # Errors
+    ///
+    /// An owner does not respond.
+    pub async fn count(
+        &self,
+        query: &InstanceQuery,
+    ) -> Result<BTreeMap<i32, InstanceCount>, SearchError> {
+        let limit = count::partition_limit(self.actors.partitions().map().count());
+        let search = WorkflowSearch {
+            limit,
+            ..query.to_search()
+        };
+
+        let is_idempotent = true;
+        let parts = self
+            .actors
+            .call_services(
+                |_partition| true,
+                WorkflowCountRequest { search },
+                is_idempotent,
+            )
+            .await?;
+        Ok(count::sum(&parts, limit))
     }
 
     /// Returns one page of the ids of an app that begin with `prefix`, in the order of their bytes.

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::parameters::PageLimit;
-use crate::workflows::WorkflowPhase;
+use crate::workflows::{BulkAction, WorkflowPhase};
 
 requests! {
     /// Searches instances of workflows, the newest first.
@@ -26,6 +26,10 @@ requests! {
         pub since: Option<String>,
         /// Selects only those created before this time, date, or duration before now.
         pub before: Option<String>,
+        /// Finds out which instances are blocked. This reads the histories of those that have not
+        /// ended, up to 32 MiB for one page.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub diagnose: bool,
         /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
@@ -33,26 +37,68 @@ requests! {
         pub after: Option<String>,
     }
 
-    /// Deletes one page of the instances that match, with their children. Repeat it with `after`
-    /// until `next` is null.
+    /// Counts the instances with each status, up to 10,000. After a restore over existing
+    /// instances, a count can be too high until a search has listed them.
     #[derive(Default)]
-    pub struct PurgeWorkflows {
+    pub struct CountWorkflows {
+        /// Selects only this namespace. With `app`, the default is that of the node.
+        pub namespace: Option<String>,
+        /// Selects only this app.
+        pub app: Option<String>,
+        /// Selects only instances of this workflow.
+        pub name: Option<String>,
+        /// Selects only those created at or after this time, date, or duration before now such as
+        /// `90m`.
+        pub since: Option<String>,
+        /// Selects only those created before this time, date, or duration before now.
+        pub before: Option<String>,
+    }
+
+    /// Lists the nodes that have workflow workers.
+    #[derive(Default)]
+    pub struct ListWorkflowWorkers {}
+
+    /// Applies an action to one page of the instances that match. Repeat it with `after` until
+    /// `next` is null. The body is the output of a termination, or the reason of a suspension or a
+    /// resumption.
+    pub struct ChangeWorkflows {
+        /// What to do with each instance.
+        pub action: BulkAction,
         /// The namespace. Defaults to the node's own.
         pub namespace: Option<String>,
         /// The app of the instances.
         pub app: String,
+        /// Selects only ids that begin with this text.
+        #[serde(rename = "idPrefix")]
+        pub id_prefix: Option<String>,
         /// Selects only instances of this workflow.
         pub name: Option<String>,
-        /// Selects only instances with this status. Default: all that have ended.
+        /// Selects only instances with this status. Default: all that the action applies to, and
+        /// `FAILED` for a rerun.
         pub status: Option<WorkflowPhase>,
         /// Selects only those created at or after this time, date, or duration before now such as
         /// `90m`.
         pub since: Option<String>,
         /// Selects only those created before this time, date, or duration before now.
         pub before: Option<String>,
-        /// Allows deleting instances that have not ended.
+        /// Changes nothing, and responds with what would change.
+        #[serde(rename = "dryRun", default, skip_serializing_if = "std::ops::Not::not")]
+        pub dry_run: bool,
+        /// Allows a purge of instances that have not ended.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub force: bool,
+        /// Begins each rerun at the first call of the activity with this name. Default: at the
+        /// activity or child that failed, or that a termination has interrupted.
+        pub activity: Option<String>,
+        /// Lets each rerun drop the events that arrived after its step.
+        #[serde(rename = "dropEvents", default, skip_serializing_if = "std::ops::Not::not")]
+        pub drop_events: bool,
+        /// Also reruns the copies that an earlier rerun by filter has made.
+        #[serde(rename = "includeCopies", default, skip_serializing_if = "std::ops::Not::not")]
+        pub include_copies: bool,
+        /// The maximum number of instances in the page.
+        #[serde(default)]
+        pub limit: PageLimit,
         /// The cursor from the previous page.
         pub after: Option<String>,
     }
@@ -72,6 +118,40 @@ requests! {
         /// When it begins: a time, a date, or a duration after now such as `90m`. Default:
         /// immediately.
         pub at: Option<String>,
+    }
+}
+
+impl ChangeWorkflows {
+    /// Creates the request for the first page of an app's instances, without a filter.
+    pub fn new(action: BulkAction, namespace: Option<String>, app: String) -> Self {
+        Self {
+            action,
+            namespace,
+            app,
+            id_prefix: None,
+            name: None,
+            status: None,
+            since: None,
+            before: None,
+            dry_run: false,
+            force: false,
+            activity: None,
+            drop_events: false,
+            include_copies: false,
+            limit: PageLimit::default(),
+            after: None,
+        }
+    }
+
+    /// Returns the statuses that the request selects. There are none if the action does not apply
+    /// to the requested status.
+    pub fn statuses(&self) -> Vec<WorkflowPhase> {
+        let is_selected = |status: &WorkflowPhase| match self.status {
+            Some(wanted) => *status == wanted && (self.force || self.action.applies_to(wanted)),
+            None if self.action == BulkAction::Rerun => *status == WorkflowPhase::Failed,
+            None => self.action.applies_to(*status),
+        };
+        WorkflowPhase::ALL.into_iter().filter(is_selected).collect()
     }
 }
 
@@ -95,11 +175,20 @@ macro_rules! instance_requests {
 instance_requests! {
     /// Reads an instance of a workflow, its history, and what it waits for.
     pub struct GetWorkflow {
-        /// The maximum number of events to return.
+        /// Returns `steps` in place of `events`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub steps: bool,
+        /// The maximum number of events or steps to return.
         #[serde(default)]
         pub limit: PageLimit,
         /// The cursor from the previous page.
         pub after: Option<String>,
+    }
+
+    /// Reads one input, output or error of an instance in full.
+    pub struct GetWorkflowPayload {
+        /// `input`, `output`, `error`, `customStatus`, or the `payload` of an excerpt in a step.
+        pub payload: String,
     }
 
     /// Sends an event to an instance. The body is its payload.
@@ -122,6 +211,11 @@ instance_requests! {
     pub struct RerunWorkflow {
         /// The number of an activity, a timer or a child in the history. Default: the first one.
         pub step: Option<u32>,
+        /// Begins at the first call of the activity with this name, in place of `step`.
+        pub activity: Option<String>,
+        /// Drops the events that arrived after the step. By default, the other instance gets them.
+        #[serde(rename = "dropEvents", default, skip_serializing_if = "std::ops::Not::not")]
+        pub drop_events: bool,
         /// The id of the other instance. Default: a random one.
         #[serde(rename = "newId")]
         pub new_id: Option<String>,

@@ -56,11 +56,11 @@ fn a_refusal_names_the_parameter() {
             "event is empty",
         ),
         (
-            read::<PurgeWorkflows>("app=shop&before=").err(),
+            read::<ChangeWorkflows>("action=purge&app=shop&before=").err(),
             "before is empty",
         ),
         (
-            read::<PurgeWorkflows>("status=FAILED").err(),
+            read::<ChangeWorkflows>("action=purge&status=FAILED").err(),
             "missing field `app`",
         ),
         (
@@ -91,6 +91,25 @@ fn a_refusal_names_the_parameter() {
     ] {
         let text = refusal.expect(expected).to_string();
         assert!(text.starts_with(expected), "{text}");
+    }
+}
+
+#[test]
+fn a_change_by_filter_selects_only_statuses_that_its_action_applies_to() {
+    for (query, expected) in [
+        ("action=suspend", "PENDING RUNNING"),
+        ("action=resume", "SUSPENDED"),
+        ("action=terminate", "PENDING RUNNING SUSPENDED STALLED"),
+        ("action=terminate&status=FAILED", ""),
+        ("action=rerun", "FAILED"),
+        ("action=rerun&status=TERMINATED", "TERMINATED"),
+        ("action=purge&force=true", "COMPLETED FAILED TERMINATED"),
+        ("action=purge&status=RUNNING", ""),
+        ("action=purge&status=RUNNING&force=true", "RUNNING"),
+    ] {
+        let request = read::<ChangeWorkflows>(&format!("app=shop&{query}")).unwrap();
+        let names = Vec::from_iter(request.statuses().into_iter().map(WorkflowPhase::name));
+        assert_eq!(names.join(" "), expected, "{query}");
     }
 }
 

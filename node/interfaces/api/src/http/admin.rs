@@ -176,8 +176,13 @@ fn dispatch<'a>(
         AdminRoute::RemoveConsumerGroup => call.run(&apis.pubsub, topics::remove_group),
         AdminRoute::ListWorkflows => call.run(&apis.workflows, workflows::list),
         AdminRoute::RunWorkflow => call.run_with_body(&apis.workflows, workflows::run),
-        AdminRoute::PurgeWorkflows => call.run(&apis.workflows, workflows::purge_all),
+        AdminRoute::CountWorkflows => call.run(&apis.workflows, workflows::count),
+        AdminRoute::ListWorkflowWorkers => call.run(&apis.workflows, move |api, request| {
+            workflows::list_workers(api, request, &node.cluster.queries)
+        }),
+        AdminRoute::ChangeWorkflows => call.run_with_body(&apis.workflows, workflows::change_all),
         AdminRoute::GetWorkflow => call.run(&apis.workflows, workflows::details),
+        AdminRoute::GetWorkflowPayload => call.run(&apis.workflows, workflows::payload),
         AdminRoute::PurgeWorkflow => call.run(&apis.workflows, workflows::purge),
         AdminRoute::RaiseWorkflowEvent => call.run_with_body(&apis.workflows, workflows::raise),
         AdminRoute::SuspendWorkflow => call.run_with_body(&apis.workflows, workflows::suspend),

@@ -173,6 +173,11 @@ impl WorkerDirectory {
         })
     }
 
+    /// The offer of each node that has had a worker.
+    pub fn offers(&self) -> impl Iterator<Item = (NodeId, &WorkerOffer)> {
+        self.offers.iter().map(|(node, (_, offer))| (*node, offer))
+    }
+
     /// Returns a value that changes when activities that ran at the node may have ended without a
     /// result.
     pub fn loss_mark(&self, node: NodeId) -> Option<(u64, u64)> {

@@ -28,20 +28,8 @@ const MAX_DETAIL_CHARS: usize = 64 << 10;
 /// The maximum length of a text in a list.
 const MAX_LINE_CHARS: usize = 2 << 10;
 
-/// Returns the details of an instance, except for the sentence on what it waits for.
-///
-/// `page` has the positions of the events to include.
-pub fn details(
-    key: &InstanceKey,
-    description: &InstanceDescription,
-    page: Range<usize>,
-) -> WorkflowDetails {
-    let InstanceDescription {
-        state,
-        history,
-        inbox,
-        ..
-    } = description;
+/// Returns the details that the state of an instance provides.
+pub fn details(key: &InstanceKey, state: &WorkflowState) -> WorkflowDetails {
     let truncate_detail = |text: &String| human::ellipsize(text, MAX_DETAIL_CHARS);
     let parent = |id| WorkflowAddress {
         app: state
@@ -64,8 +52,6 @@ pub fn details(
             .failure_details
             .as_ref()
             .map(|failure| truncate_detail(&error_text(failure))),
-        next: (page.end < history.len() + inbox.len()).then(|| page.end.to_string()),
-        events: event_lines(&key.app, description, page),
         ..WorkflowDetails::default()
     }
 }
@@ -105,13 +91,8 @@ fn instance_line(key: &InstanceKey, state: &WorkflowState) -> WorkflowLine {
             .failure_details
             .as_ref()
             .and_then(|failure| line_text(&failure.error_message)),
+        blocked: None,
     }
-}
-
-pub fn first_step(history: &[HistoryEvent]) -> Option<u32> {
-    history
-        .iter()
-        .find_map(|event| EventFacts::from_event(event).step?.try_into().ok())
 }
 
 pub const fn wire_status(phase: WorkflowPhase) -> OrchestrationStatus {
@@ -136,7 +117,7 @@ pub fn phase(status: OrchestrationStatus) -> WorkflowPhase {
 }
 
 /// Returns the lines for one page of the history, which is followed by the inbox.
-fn event_lines(
+pub fn event_lines(
     instance_app: &str,
     description: &InstanceDescription,
     page: Range<usize>,
@@ -173,11 +154,7 @@ fn event_lines(
             .and_then(|step| steps.get(&step).copied())
             .unwrap_or(event);
         let EventFacts { name, instance, .. } = EventFacts::from_event(origin);
-        let app = origin
-            .router
-            .as_ref()
-            .and_then(|router| router.target_app_id.as_deref())
-            .unwrap_or(instance_app);
+        let app = target_app(origin).unwrap_or(instance_app);
 
         WorkflowEventLine {
             turn,
@@ -213,28 +190,33 @@ fn event_lines(
         .collect()
 }
 
+/// Returns the app that an event names as the target of its action.
+pub fn target_app(event: &HistoryEvent) -> Option<&str> {
+    event.router.as_ref()?.target_app_id.as_deref()
+}
+
 /// The facts that one event provides without its context. An empty text means that it is missing.
 #[derive(Default)]
-struct EventFacts<'a> {
+pub struct EventFacts<'a> {
     kind: &'static str,
-    title: &'static str,
+    pub title: &'static str,
     /// The step that this event begins.
-    step: Option<i32>,
+    pub step: Option<i32>,
     /// The step whose result this event is.
-    ends: Option<i32>,
+    pub ends: Option<i32>,
     /// Whether the step is a timeout. If the awaited event comes first, no event ends the step.
-    is_timeout: bool,
-    name: &'a str,
-    instance: &'a str,
+    pub is_timeout: bool,
+    pub name: &'a str,
+    pub instance: &'a str,
     execution: &'a str,
-    fire_at: Option<Timestamp>,
+    pub fire_at: Option<Timestamp>,
     status: Option<WorkflowPhase>,
-    data: Option<&'a str>,
-    error: Option<&'a TaskFailureDetails>,
+    pub data: Option<&'a str>,
+    pub error: Option<&'a TaskFailureDetails>,
 }
 
 impl<'a> EventFacts<'a> {
-    fn from_event(event: &'a HistoryEvent) -> Self {
+    pub fn from_event(event: &'a HistoryEvent) -> Self {
         let new = |kind, title, data: &'a Option<String>| Self {
             kind,
             title,
@@ -381,7 +363,8 @@ impl<'a> EventFacts<'a> {
     }
 }
 
-fn error_text(failure: &TaskFailureDetails) -> String {
+/// Formats the type, the message and the stack trace of an error and of its causes.
+pub fn error_text(failure: &TaskFailureDetails) -> String {
     let text = |failure: &TaskFailureDetails| {
         let trace = failure.stack_trace.as_deref().unwrap_or_default();
         format!("{}: {}\n{trace}", failure.error_type, failure.error_message)
@@ -393,7 +376,7 @@ fn error_text(failure: &TaskFailureDetails) -> String {
 }
 
 /// Truncates a text for a list. Returns `None` if it is empty.
-fn line_text(text: &str) -> Option<String> {
+pub fn line_text(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| human::ellipsize(text, MAX_LINE_CHARS))
 }
 

@@ -233,7 +233,7 @@ impl InstanceScan<'_> {
     }
 
     /// Returns the apps that may have matches.
-    fn apps(&self, search: &WorkflowSearch) -> Result<BTreeSet<WorkflowApp>, Error> {
+    pub fn apps(&self, search: &WorkflowSearch) -> Result<BTreeSet<WorkflowApp>, Error> {
         if let (Some(namespace), Some(app)) = (search.namespace.as_deref(), search.app.as_deref()) {
             return Ok([WorkflowApp::new(namespace, app)].into());
         }
@@ -482,7 +482,7 @@ fn page_limit(search: &WorkflowSearch) -> usize {
 /// Returns the statuses that `search` selects.
 ///
 /// They are in lifecycle order, so that a scan misses no instance that starts or ends during it.
-fn selected_statuses(search: &WorkflowSearch) -> impl Iterator<Item = i32> {
+pub fn selected_statuses(search: &WorkflowSearch) -> impl Iterator<Item = i32> {
     use OrchestrationStatus::{
         Canceled, Completed, Failed, Pending, Running, Stalled, Suspended, Terminated,
     };

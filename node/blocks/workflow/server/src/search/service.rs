@@ -15,6 +15,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, Semaphore};
 
 use super::corruption::{self, CheckedRange};
+use super::count::{self, PartitionCounts, WorkflowCountRequest};
 use super::problems::WorkflowProblems;
 use super::scan::PartitionScanner;
 use crate::suspects::SuspectsByEpoch;
@@ -71,10 +72,26 @@ impl PeerRequest<SearchService> for WorkflowSearch {
     type Codec = ProtobufBodies;
 }
 
+impl PeerRequest<SearchService> for WorkflowCountRequest {
+    const ID: PeerCallId = PeerCallId::Name("workflow-count");
+    type Response = PartitionCounts;
+    type Refusal = Error;
+    type Codec = ProtobufBodies;
+}
+
 impl PartitionSearch {
     async fn search(self: Arc<Self>, search: WorkflowSearch) -> Result<WorkflowMatches, Error> {
         let matches = self.scanner.scan(move |scan| scan.search(&search)).await?;
         Ok(WorkflowMatches { matches })
+    }
+
+    async fn count(
+        self: Arc<Self>,
+        request: WorkflowCountRequest,
+    ) -> Result<PartitionCounts, Error> {
+        self.scanner
+            .scan(move |scan| count::count_partition(scan, &request.search))
+            .await
     }
 
     /// Checks suspects for corruption until the future is dropped.
@@ -149,5 +166,6 @@ impl EpochService for PartitionSearch {
 
     fn serve(self: Arc<Self>, calls: &mut EpochCalls) {
         calls.serve(&self, Self::search);
+        calls.serve(&self, Self::count);
     }
 }
