@@ -6,6 +6,7 @@ mod access;
 mod api;
 mod backup;
 mod bench;
+mod bulk;
 mod control;
 mod crashes;
 mod cross_app;

@@ -1,18 +1,21 @@
 //! `callboard workflows`, the cluster API below it, and the pages of the console.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use callboard_proto::taskhub::OrchestrationStatus;
 use callboard_tests::http::request;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, eventually};
-use callboard_tests::workflows::{Program, TaskHub};
+use callboard_tests::workflows::{Program, TaskHub, Work};
 use serde_json::{Value, json};
+
+use crate::stage::{HOUR, dedicated_node, wait_history};
 
 const HOSTILE: &str = "<script>\x1b[2J";
 
 /// The output of the command, or its error.
-fn command(node: &Node, line: &str) -> Result<String, String> {
+pub fn command(node: &Node, line: &str) -> Result<String, String> {
     let output = node.run_command(
         &["workflow"]
             .into_iter()
@@ -28,7 +31,7 @@ fn command(node: &Node, line: &str) -> Result<String, String> {
 }
 
 #[track_caller]
-fn prints(node: &Node, line: &str, part: &str) {
+pub fn prints(node: &Node, line: &str, part: &str) {
     let text = command(node, line).expect(line);
     assert!(
         text.contains(part) && !text.contains('\x1b'),
@@ -37,12 +40,12 @@ fn prints(node: &Node, line: &str, part: &str) {
 }
 
 #[track_caller]
-fn refuses(node: &Node, line: &str, part: &str) {
+pub fn refuses(node: &Node, line: &str, part: &str) {
     let text = command(node, line).expect_err(line);
     assert!(text.contains(part), "{line}: {text}");
 }
 
-fn ids(node: &Node, filter: &str) -> Vec<String> {
+pub fn ids(node: &Node, filter: &str) -> Vec<String> {
     command(node, &format!("list -o ids {filter}"))
         .expect(filter)
         .lines()
@@ -56,6 +59,71 @@ async fn details(node: &Node, query: &str) -> Value {
         .await
         .expect(200)
         .json()
+}
+
+async fn console_address(node: &Node) -> SocketAddr {
+    let entry = node
+        .get("/cluster/v1/console")
+        .send()
+        .await
+        .expect(200)
+        .json();
+    SocketAddr::new(
+        node.http().ip(),
+        entry["port"].as_u64().unwrap().try_into().unwrap(),
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failing_retry_shows_its_attempts_and_its_last_error() {
+    let limits = json!({"activityConcurrencyLimits": [{"name": "fail", "maxConcurrent": 2}]});
+    let setup = Setup::new("shop").configuration("limits", json!({"workflow": limits}));
+    let (node, hub) = dedicated_node(setup).await;
+    let program = Program::samples().workflow("insist", |flow, input| {
+        flow.retry(
+            Work::activity("fail", input),
+            3,
+            Duration::from_millis(HOUR),
+        )
+    });
+    let _worker = hub.worker(&program).await;
+    hub.start("insist", "stuck", json!("declined"))
+        .await
+        .unwrap();
+    wait_history(&hub, "stuck", "TF0").await;
+
+    prints(
+        &node,
+        "show stuck",
+        "waits to retry the activity `fail` at ",
+    );
+    prints(
+        &node,
+        "show stuck",
+        "after 1 attempt. The last error: declined\n",
+    );
+    let steps = details(&node, "id=stuck&steps=true").await["steps"].take();
+    assert_eq!(steps.as_array().unwrap().len(), 2, "{steps}");
+    assert_eq!(steps[1]["state"], "retrying");
+
+    let console = console_address(&node).await;
+    for (path, parts) in [
+        (
+            "/workflow?app=shop&id=stuck",
+            ["next attempt", "Error: declined"],
+        ),
+        ("/workflows?app=shop", ["Running 1", "2 of fail"]),
+    ] {
+        let html = request(console, "GET", path)
+            .send()
+            .await
+            .expect(200)
+            .text();
+        assert!(
+            parts.iter().all(|part| html.contains(part)),
+            "{path}: {html}"
+        );
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -133,16 +201,7 @@ async fn a_timeline_has_children_and_errors(node: &Node, hub: &TaskHub) {
     );
     assert!(event.to_string().len() < 3_000 && page["error"].as_str().unwrap().ends_with('…'));
 
-    let entry = node
-        .get("/cluster/v1/console")
-        .send()
-        .await
-        .expect(200)
-        .json();
-    let console = SocketAddr::new(
-        node.http().ip(),
-        entry["port"].as_u64().unwrap().try_into().unwrap(),
-    );
+    let console = console_address(node).await;
     for path in ["/workflows?status=FAILED", "/workflow?app=shop&id=root"] {
         let html = request(console, "GET", path)
             .send()
@@ -154,6 +213,13 @@ async fn a_timeline_has_children_and_errors(node: &Node, hub: &TaskHub) {
             "{path}: {html}"
         );
     }
+
+    let download = request(
+        console,
+        "GET",
+        "/workflow/payload?app=shop&id=leaf&payload=input",
+    );
+    assert_eq!(download.send().await.expect(200).json(), message);
 }
 
 async fn a_rerun_begins_at_a_step(node: &Node, hub: &TaskHub) {
@@ -194,6 +260,11 @@ async fn a_purge_deletes_only_what_matches(node: &Node, hub: &TaskHub) {
         "the activity `echo`: there is no worker of `bank` since ",
     );
     prints(node, "show open", "Activity called, open  echo at bank");
+    let listed = node.get("/cluster/v1/workflows?diagnose=true&limit=2");
+    let lines = listed.send().await.expect(200).json()["instances"].take();
+    let reason = lines[0]["blocked"].as_str().expect("`open` is blocked");
+    assert!(reason.contains("no worker of `bank`") && lines[1]["blocked"].is_null());
+
     assert_eq!(ids(node, "-w chain -m 1h"), ["sum", "whole", "rest"]);
     assert_eq!(ids(node, "-s completed --limit 1"), ["rest"]);
     assert_eq!(ids(node, "--id-prefix r"), ["root", "rest"]);

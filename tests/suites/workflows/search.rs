@@ -51,6 +51,18 @@ pub async fn found(node: &Node, query: &str) -> Vec<String> {
     }
 }
 
+/// The number of instances that match, with any status.
+pub async fn counted(node: &Node, query: &str) -> u64 {
+    let request = node.get(&format!("/cluster/v1/workflows/counts?{query}"));
+    let response = request.send().await.expect(200).json();
+
+    let counts = response["counts"].as_array().expect("a list");
+    counts
+        .iter()
+        .map(|count| count["count"].as_u64().expect("a number"))
+        .sum()
+}
+
 pub async fn pages_of_ids(hub: &TaskHub, prefix: &str) -> Vec<String> {
     let mut request = ListInstanceIDsRequest {
         continuation_token: None,
@@ -117,6 +129,11 @@ async fn a_search_finds_each_instance_once_and_the_newest_first_also_after_split
             ),
         ] {
             assert_eq!(found(&node, query).await.join(" "), ids, "{query}");
+            // A count has neither of these filters.
+            if !query.contains("status") && !query.contains("idPrefix") {
+                let expected = ids.split_whitespace().count() as u64;
+                assert_eq!(counted(&node, query).await, expected, "{query}");
+            }
         }
         assert_eq!(pages_of_ids(&hub, "").await, ["a1 a2", "b1 b2", "b3 c"]);
         assert_eq!(pages_of_ids(&hub, "b").await, ["b1 b2", "b3"]);

@@ -8,21 +8,19 @@ use std::io::Write;
 use anyhow::{Context, bail, ensure};
 use callboard_admin::client::AdminClient;
 use callboard_admin::requests::{
-    GetWorkflow, ListApps, ListWorkflows, PurgeWorkflow, PurgeWorkflows, RaiseWorkflowEvent,
-    RerunWorkflow, ResumeWorkflow, RunWorkflow, SuspendWorkflow, TerminateWorkflow,
+    GetWorkflow, ListApps, ListWorkflows, RaiseWorkflowEvent, RunWorkflow,
 };
 use callboard_admin::workflows::WorkflowDetails;
 use callboard_util::human;
 
+use self::actions::WorkflowOperator;
 pub use self::args::WorkflowsCommand;
-use self::args::{
-    WorkflowChangeArgs, WorkflowForm, WorkflowListArgs, WorkflowPurgeArgs, WorkflowReasonArgs,
-    WorkflowSubcommand,
-};
+use self::args::{WorkflowChangeArgs, WorkflowForm, WorkflowListArgs, WorkflowSubcommand};
 use crate::context::{ClientContext, NodeSelector};
 use crate::paging::{RowRange, fetch_pages};
 use crate::table::{self, printable};
 
+mod actions;
 mod args;
 mod print;
 
@@ -85,7 +83,16 @@ pub async fn run(
         WorkflowSubcommand::Change(args) => {
             writeln!(out, "{}", printable(&scope.change(args).await?))?
         }
-        WorkflowSubcommand::Purge(args) => scope.purge(args, out).await?,
+        WorkflowSubcommand::Action(args) => {
+            let (namespace, app) = scope.resolve_app().await?;
+            let operator = WorkflowOperator {
+                node: &scope.context,
+                namespace,
+                app,
+                args,
+            };
+            operator.run(out).await?
+        }
     }
     Ok(0)
 }
@@ -100,11 +107,7 @@ struct WorkflowScope<'a> {
 impl WorkflowScope<'_> {
     async fn list(&self, args: WorkflowListArgs, out: &mut impl Write) -> anyhow::Result<()> {
         let WorkflowListArgs {
-            name,
-            id_prefix,
-            status,
-            since,
-            before,
+            filter,
             limit,
             output,
             ..
@@ -114,11 +117,11 @@ impl WorkflowScope<'_> {
         let request = ListWorkflows {
             namespace,
             app,
-            id_prefix,
-            name,
-            status,
-            since,
-            before,
+            id_prefix: filter.id_prefix,
+            name: filter.name,
+            status: filter.status,
+            since: filter.since,
+            before: filter.before,
             ..Default::default()
         };
 
@@ -157,7 +160,7 @@ impl WorkflowScope<'_> {
         })
     }
 
-    /// Applies a change to an instance, and returns the line that confirms it.
+    /// Starts an instance or raises an event, and returns the line that confirms it.
     async fn change(&self, args: WorkflowChangeArgs) -> anyhow::Result<String> {
         let (namespace, app) = self.resolve_app().await?;
         let node = &self.context;
@@ -193,49 +196,6 @@ impl WorkflowScope<'_> {
                 node.send(request, input.unwrap_or_default()).await?;
                 format!("Workflow '{id}' raised event '{event}' successfully")
             }
-            WorkflowChangeArgs::Suspend(WorkflowReasonArgs { id, reason }) => {
-                let request = SuspendWorkflow {
-                    namespace,
-                    app,
-                    id: id.clone(),
-                };
-                node.send(request, reason.unwrap_or_default()).await?;
-                format!("Workflow '{id}' suspended successfully")
-            }
-            WorkflowChangeArgs::Resume(WorkflowReasonArgs { id, reason }) => {
-                let request = ResumeWorkflow {
-                    namespace,
-                    app,
-                    id: id.clone(),
-                };
-                node.send(request, reason.unwrap_or_default()).await?;
-                format!("Workflow '{id}' resumed successfully")
-            }
-            WorkflowChangeArgs::Terminate { id, output } => {
-                let request = TerminateWorkflow {
-                    namespace,
-                    app,
-                    id: id.clone(),
-                };
-                node.send(request, output.unwrap_or_default()).await?;
-                format!("Workflow '{id}' terminated successfully")
-            }
-            WorkflowChangeArgs::Rerun {
-                id,
-                step,
-                new_instance_id: new_id,
-                input,
-            } => {
-                let request = RerunWorkflow {
-                    namespace,
-                    app,
-                    id,
-                    step,
-                    new_id,
-                };
-                let started = node.send(request, input.unwrap_or_default()).await?;
-                format!("Rerunning workflow instance: {}", started.id)
-            }
         })
     }
 
@@ -249,86 +209,6 @@ impl WorkflowScope<'_> {
         {
             warn(&reason);
         }
-    }
-
-    /// Purges the instances with the given ids or, without ids, all that match the filters.
-    async fn purge(&self, args: WorkflowPurgeArgs, out: &mut impl Write) -> anyhow::Result<()> {
-        let WorkflowPurgeArgs {
-            ids,
-            before,
-            status,
-            name,
-            force,
-            ..
-        } = args;
-        let (namespace, app) = self.resolve_app().await?;
-
-        for id in &ids {
-            let request = PurgeWorkflow {
-                namespace: namespace.clone(),
-                app: app.clone(),
-                id: id.clone(),
-                force,
-            };
-            self.context
-                .request(request)
-                .await
-                .with_context(|| printable(id))?;
-            print::purged(out, id)?;
-        }
-
-        // Without ids, the parser requires `--all` or `--before`, so a bare `purge` is refused.
-        if ids.is_empty() {
-            let request = PurgeWorkflows {
-                namespace,
-                app,
-                name,
-                status,
-                before,
-                force,
-                ..Default::default()
-            };
-            self.purge_all(request, out).await?;
-        }
-        Ok(())
-    }
-
-    /// Purges all matching instances, page by page. Fails at the end if any could not be purged.
-    async fn purge_all(
-        &self,
-        mut request: PurgeWorkflows,
-        out: &mut impl Write,
-    ) -> anyhow::Result<()> {
-        let mut purged = 0;
-        let mut failed = 0;
-        loop {
-            let page = self.context.request(request.clone()).await?;
-            for id in &page.purged {
-                print::purged(out, id)?;
-            }
-            for failure in &page.failed {
-                warn(failure);
-            }
-            purged += page.purged.len();
-            failed += page.failed.len();
-
-            request.after = page.next;
-            if request.after.is_none() {
-                break;
-            }
-        }
-
-        writeln!(
-            out,
-            "Purged {}.",
-            human::pluralize(purged, "instance", "instances")
-        )?;
-        ensure!(
-            failed == 0,
-            "{} not purged",
-            human::pluralize(failed, "instance is", "instances are")
-        );
-        Ok(())
     }
 
     /// Returns the namespace and app that the user selected, or else those of the only running app.

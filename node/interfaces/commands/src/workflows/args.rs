@@ -3,7 +3,7 @@
 //! An empty value is refused where a missing one means "all": it is most often a variable that a
 //! script has not set.
 
-use callboard_admin::workflows::WorkflowPhase;
+use callboard_admin::workflows::{BulkAction, WorkflowPhase};
 use clap::builder::NonEmptyStringValueParser as NonEmpty;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use serde::de::IgnoredAny;
@@ -59,8 +59,8 @@ pub enum WorkflowSubcommand {
     },
     #[command(flatten)]
     Change(WorkflowChangeArgs),
-    /// Delete ended instances with their children, by id or by filter
-    Purge(WorkflowPurgeArgs),
+    #[command(flatten)]
+    Action(WorkflowActionArgs),
 }
 
 #[derive(Debug, Subcommand)]
@@ -101,57 +101,150 @@ pub enum WorkflowChangeArgs {
         )]
         input: Option<String>,
     },
-    /// Let an instance take no step until it is resumed
+}
+
+#[derive(Debug, Subcommand)]
+pub enum WorkflowActionArgs {
+    /// Let instances take no step until they are resumed, by id or by filter
     Suspend(WorkflowReasonArgs),
-    /// Let a suspended instance go on
+    /// Let suspended instances go on, by id or by filter
     Resume(WorkflowReasonArgs),
-    /// End an instance and its children; this needs no worker
-    Terminate {
-        /// The id of the instance
-        id: String,
-        /// The output that it gets
-        #[arg(
-            long,
-            short,
-            value_name = "JSON",
-            value_parser = parse_payload,
-            allow_negative_numbers = true
-        )]
-        output: Option<String>,
-    },
-    /// Run an ended instance again from one step, as another instance
-    Rerun {
-        /// The id of the ended instance
-        id: String,
-        /// The number of the step; without it the first one
-        #[arg(long, short = 'e', visible_alias = "event-id", value_name = "N")]
-        step: Option<u32>,
-        /// Without it a random one
-        #[arg(long, value_name = "ID")]
-        new_instance_id: Option<String>,
-        /// Another input for that step
-        #[arg(
-            long,
-            short = 'x',
-            value_name = "JSON",
-            value_parser = parse_payload,
-            allow_negative_numbers = true
-        )]
-        input: Option<String>,
-    },
+    /// End instances with their children, by id or by filter; this needs no worker
+    Terminate(WorkflowTerminateArgs),
+    /// Run ended instances again from one step, as other instances, by id or by filter
+    Rerun(WorkflowRerunArgs),
+    /// Delete ended instances with their children, by id or by filter
+    Purge(WorkflowPurgeArgs),
+}
+
+impl WorkflowActionArgs {
+    pub const fn action(&self) -> BulkAction {
+        match self {
+            Self::Suspend(_) => BulkAction::Suspend,
+            Self::Resume(_) => BulkAction::Resume,
+            Self::Terminate(_) => BulkAction::Terminate,
+            Self::Rerun(_) => BulkAction::Rerun,
+            Self::Purge(_) => BulkAction::Purge,
+        }
+    }
+
+    pub const fn selection(&self) -> &WorkflowSelectionArgs {
+        match self {
+            Self::Suspend(args) | Self::Resume(args) => &args.selection,
+            Self::Terminate(args) => &args.selection,
+            Self::Rerun(args) => &args.selection,
+            Self::Purge(args) => &args.selection,
+        }
+    }
+
+    /// Returns the body of the request: a reason, an output or an input.
+    pub fn body(&self) -> String {
+        let text = match self {
+            Self::Suspend(args) | Self::Resume(args) => args.reason.clone(),
+            Self::Terminate(args) => args.output.clone(),
+            Self::Rerun(args) => args.input.clone(),
+            Self::Purge(_) => None,
+        };
+        text.unwrap_or_default()
+    }
+}
+
+/// The flags of which a change by filter needs one, so that no command means "all" by accident.
+const BY_FILTER: [&str; 2] = ["all", "before"];
+
+#[derive(Debug, Args)]
+#[command(group(
+    ArgGroup::new("which").required(true).multiple(true).arg("ids").args(BY_FILTER)
+))]
+pub struct WorkflowSelectionArgs {
+    /// The ids of the instances
+    #[arg(
+        value_name = "ID",
+        conflicts_with_all = ["all", "name", "id_prefix", "status", "since", "before", "dry_run"]
+    )]
+    pub ids: Vec<String>,
+    /// All that match the filters, and that the command applies to; --before implies it
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    pub filter: WorkflowFilterArgs,
+    /// Change nothing, and print how many instances would change
+    #[arg(long)]
+    pub dry_run: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct WorkflowReasonArgs {
-    /// The id of the instance
-    pub id: String,
-    /// A text for its history
+    #[command(flatten)]
+    selection: WorkflowSelectionArgs,
+    /// A text for their histories
     #[arg(long, short, value_name = "TEXT")]
-    pub reason: Option<String>,
+    reason: Option<String>,
 }
 
-#[derive(Debug, Default, PartialEq, Args)]
-pub struct WorkflowListArgs {
+#[derive(Debug, Args)]
+pub struct WorkflowTerminateArgs {
+    #[command(flatten)]
+    selection: WorkflowSelectionArgs,
+    /// The output that they get
+    #[arg(
+        long,
+        short,
+        value_name = "JSON",
+        value_parser = parse_payload,
+        allow_negative_numbers = true
+    )]
+    output: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct WorkflowRerunArgs {
+    #[command(flatten)]
+    selection: WorkflowSelectionArgs,
+    /// The number of the step; without it the first one, or with a filter the one that failed
+    #[arg(
+        long,
+        short = 'e',
+        visible_alias = "event-id",
+        value_name = "N",
+        conflicts_with_all = BY_FILTER
+    )]
+    pub step: Option<u32>,
+    /// Begin at the first call of this activity
+    #[arg(long, value_name = "NAME", conflicts_with = "step", value_parser = NonEmpty::new())]
+    pub activity: Option<String>,
+    /// Do not give the copy the events that arrived after the step
+    #[arg(long)]
+    pub drop_events: bool,
+    /// Also rerun the copies that an earlier rerun by filter has made
+    #[arg(long, conflicts_with = "ids")]
+    pub include_copies: bool,
+    /// Without it a random one
+    #[arg(long, value_name = "ID", conflicts_with_all = BY_FILTER)]
+    pub new_instance_id: Option<String>,
+    /// Another input for that step
+    #[arg(
+        long,
+        short = 'x',
+        value_name = "JSON",
+        value_parser = parse_payload,
+        allow_negative_numbers = true,
+        conflicts_with_all = BY_FILTER
+    )]
+    input: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct WorkflowPurgeArgs {
+    #[command(flatten)]
+    selection: WorkflowSelectionArgs,
+    /// Allow ids, or a status, of instances that have not ended
+    #[arg(long)]
+    pub force: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Args)]
+pub struct WorkflowFilterArgs {
     /// Only instances of this workflow
     #[arg(long, short = 'w', visible_alias = "filter-name", value_parser = NonEmpty::new())]
     pub name: Option<String>,
@@ -159,7 +252,13 @@ pub struct WorkflowListArgs {
     #[arg(long, value_name = "TEXT", value_parser = NonEmpty::new())]
     pub id_prefix: Option<String>,
     /// Only those that are pending, running, suspended, stalled, completed, failed or terminated
-    #[arg(long, short, visible_alias = "filter-status", value_parser = status)]
+    #[arg(
+        long,
+        short,
+        visible_alias = "filter-status",
+        alias = "all-filter-status",
+        value_parser = status
+    )]
     pub status: Option<WorkflowPhase>,
     /// Only those created since a time such as 2025-01-31T08:00:00Z, a date, or a duration before
     /// now such as 90m
@@ -172,8 +271,14 @@ pub struct WorkflowListArgs {
     )]
     pub since: Option<String>,
     /// Only those created before such a time
-    #[arg(long, value_name = "TIME", value_parser = NonEmpty::new())]
+    #[arg(long, alias = "all-older-than", value_name = "TIME", value_parser = NonEmpty::new())]
     pub before: Option<String>,
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub struct WorkflowListArgs {
+    #[command(flatten)]
+    pub filter: WorkflowFilterArgs,
     /// Only the newest N; without it a table has 1,000, and the other forms have all
     #[arg(long, value_name = "N")]
     pub limit: Option<usize>,
@@ -189,34 +294,6 @@ pub struct WorkflowListArgs {
     /// The same as --output json
     #[arg(long, conflicts_with = "output")]
     json: bool,
-}
-
-#[derive(Debug, Args)]
-#[command(group(ArgGroup::new("which").required(true).args(["ids", "all", "before"])))]
-pub struct WorkflowPurgeArgs {
-    /// The ids of the instances
-    pub ids: Vec<String>,
-    /// All that have ended
-    #[arg(long)]
-    all: bool,
-    /// All that have ended, and were created before a time, a date, or a duration before now such
-    /// as 720h
-    #[arg(
-        long,
-        visible_alias = "all-older-than",
-        value_name = "TIME",
-        value_parser = NonEmpty::new()
-    )]
-    pub before: Option<String>,
-    /// Only those with this status
-    #[arg(long, visible_alias = "all-filter-status", conflicts_with = "ids", value_parser = status)]
-    pub status: Option<WorkflowPhase>,
-    /// Only those of this workflow
-    #[arg(long, conflicts_with = "ids", value_parser = NonEmpty::new())]
-    pub name: Option<String>,
-    /// Allow ids, or a status, of instances that have not ended
-    #[arg(long)]
-    pub force: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
@@ -277,18 +354,45 @@ mod tests {
     }
 
     #[test]
-    fn a_purge_says_exactly_what_it_deletes() {
-        assert!(is_valid("purge --all"));
+    fn a_change_says_exactly_what_it_reaches() {
+        for command in ["suspend", "resume", "terminate", "rerun", "purge"] {
+            for rest in [
+                "1 2",
+                "--all",
+                "--before 1h",
+                "--all --since 2h --before 1h --dry-run",
+            ] {
+                assert!(is_valid(&format!("{command} {rest}")), "{command} {rest}");
+            }
+            for rest in [
+                "--dry-run",
+                "--status FAILED",
+                "1 --all",
+                "1 --name a",
+                "1 --dry-run",
+                "--before=",
+                "--all --name=",
+                "--all -a ",
+            ] {
+                assert!(!is_valid(&format!("{command} {rest}")), "{command} {rest}");
+            }
+        }
+        assert!(!is_valid("purge --force"));
+    }
+
+    #[test]
+    fn a_rerun_by_filter_takes_nothing_that_fits_only_one_instance() {
+        assert!(is_valid(
+            "rerun --all --activity pay --drop-events --include-copies"
+        ));
         for rest in [
-            "--force",
-            "--status FAILED",
-            "1 --all",
-            "1 --name a",
-            "--before=",
-            "--all --name=",
-            "--all -a ",
+            "--all --step 1",
+            "--all --new-instance-id a",
+            "--before 1h --input 1",
+            "1 --step 1 --activity pay",
+            "1 --include-copies",
         ] {
-            assert!(!is_valid(&format!("purge {rest}")), "{rest}");
+            assert!(!is_valid(&format!("rerun {rest}")), "{rest}");
         }
     }
 

@@ -231,10 +231,6 @@ fn timeline_row(event: &WorkflowEventLine) -> Option<Vec<String>> {
     ])
 }
 
-pub fn purged(out: &mut impl Write, id: &str) -> io::Result<()> {
-    writeln!(out, "Purged workflow instance \"{}\"", printable(id))
-}
-
 /// Prints `rows` in the given form. The `Ids` form prints only the field `id_field`.
 fn print_rows(
     out: &mut impl Write,
