@@ -4,6 +4,7 @@
 
 const assert = require("node:assert/strict");
 const { execSync } = require("node:child_process");
+const { readFileSync } = require("node:fs");
 const { chromium } = require("playwright-core");
 const { ITEMS, TIMEOUT_MS, cluster, fill, load, registerService, settled } = require("./cluster");
 const { actor, ask, eventually, send } = require("./cluster");
@@ -16,17 +17,18 @@ const SCRIPT = "<script>alert(1)</script>";
 const OPEN_TAG = "<script>alert(1)";
 const LONG = "warehousemanagementcommandroom";
 const LINK = cluster.loginLinkOutput.match(/http:\S+/)[0];
+const ORIGIN = new URL(LINK).origin;
 
 let page;
 // Errors and warnings of the browser, requests to other origins, and dialogs that a script has opened.
 const complaints = [];
 
 async function newPage(browser) {
-  page = await browser.newPage({ viewport: WIDE, baseURL: new URL(LINK).origin, reducedMotion: "reduce" });
+  page = await browser.newPage({ viewport: WIDE, baseURL: ORIGIN, reducedMotion: "reduce" });
   page.setDefaultTimeout(TIMEOUT_MS);
   page.on("console", (line) => ["error", "warning"].includes(line.type()) && complaints.push(line.text()));
   page.on("pageerror", (error) => complaints.push(error.stack));
-  page.on("request", (request) => request.url().startsWith(new URL(LINK).origin) || complaints.push(request.url()));
+  page.on("request", (request) => new URL(request.url()).origin === ORIGIN || complaints.push(request.url()));
   page.on("dialog", (dialog) => complaints.push(`a script has run: ${dialog.message()}`) && dialog.dismiss());
 }
 
@@ -352,22 +354,43 @@ async function readsAnAppWithLongNames() {
 async function endsAWorkflow() {
   await ask("POST", `/v1.0/workflows/dapr/${LONG}/start?instanceID=order-17`, SCRIPT);
   await follow("nav a", "Workflows", "workflows");
-  await sees("#instances tr", /order-17.*pending/s);
+  await sees("#instances tr[data-tone=warn]", /order-17.*pending.*blocked.*no worker of `storefront`/s);
+  await Promise.all([sees(".tabs a", "Pending 1"), sees("#workers .empty")]);
   await picture("workflows", "narrow");
   assert.deepEqual(await page.evaluate(layoutFaults), [], "workflows");
   await follow("#instances a", "order-17", "workflow");
   await Promise.all([sees("#waiting", "no worker of `storefront`"), sees("#input", SCRIPT)]);
+  await sees("#timeline tr:has(.bar)", /Started.*queued/s);
   await picture("workflow", "narrow");
+  assert.deepEqual(await page.evaluate(layoutFaults), [], "workflow");
+
+  // This cluster asks for tokens, so only the script can fetch the file.
+  const [file] = await Promise.all([page.waitForEvent("download"), page.click("#input .download")]);
+  assert.equal(file.suggestedFilename(), "order-17-input.txt");
+  assert.equal(readFileSync(await file.path(), "utf8"), SCRIPT);
+
   await page.fill("#raise [name=event]", "paid");
   await button(page, "Raise").click();
   await reports("The event is raised.");
   await button(page, "Terminate").click();
   await page.click("#confirm-yes");
   await reports("It is terminated.");
+}
+
+async function changesWorkflowsByFilter() {
+  for (const id of ["order-18", "order-19"]) await ask("POST", `/v1.0/workflows/dapr/order/start?instanceID=${id}`, {});
   await follow("#summary a", "storefront", "workflows");
-  await button(page, "Purge ended instances").click();
-  await page.click("#confirm-yes");
-  await reports("Purged: 1.");
+  for (const [action, report] of [
+    ["Suspend 2", "Suspended: 2."],
+    ["Resume 2", "Resumed: 2."],
+    ["Terminate 2", "Terminated: 2."],
+    ["Purge 3", "Purged: 3."],
+  ]) {
+    await button(find("#instances"), action).click();
+    await sees("#confirm", `${action} matching instances of storefront`);
+    await page.click("#confirm-yes");
+    await reports(report);
+  }
   await sees("#instances .empty");
 }
 
@@ -420,6 +443,7 @@ const TOUR = [
   seesScriptTagsAsText,
   readsAnAppWithLongNames,
   endsAWorkflow,
+  changesWorkflowsByFilter,
   drainsANode,
   aReaderHasNoButtons,
 ];

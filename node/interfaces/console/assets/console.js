@@ -5,6 +5,8 @@ const REFRESH_MS = 2000;
 const READ_LIMIT_MS = 20000;
 // After this time without an answer, the page says so. It still waits for the answer.
 const SILENT_MS = 6500;
+// How long a fetched file stays in memory, so that the browser can save it.
+const DOWNLOAD_KEPT_MS = 60000;
 const root = document.documentElement;
 const find = (selector, within = document) => within.querySelector(selector);
 
@@ -25,7 +27,7 @@ root.classList.toggle("resuming", Boolean(stored("session") || location.hash));
 
 function send(address, options = {}) {
   const session = stored("session");
-  const headers = { accept: "text/html", ...(session && { authorization: `Bearer ${session}` }) };
+  const headers = { accept: "text/html", ...options.headers, ...(session && { authorization: `Bearer ${session}` }) };
   return fetch(address, { ...options, headers });
 }
 const parse = (text) => new DOMParser().parseFromString(text, "text/html");
@@ -130,7 +132,7 @@ function morphChildren(old, fresh) {
   }
 }
 
-// ---- Forms
+// ---- Forms and downloads
 
 function post(address, fields) {
   const body = new URLSearchParams(fields);
@@ -197,6 +199,21 @@ function closeEditor(form) {
   if (details?.open) {
     details.open = false;
     find("summary", details).focus();
+  }
+}
+
+// A plain link would not carry the session, so the script fetches the file.
+async function download(link) {
+  try {
+    const answer = await send(link.href, { headers: { accept: "application/octet-stream" } });
+    if (!answer.ok) return toast(failure(answer.status === 401 ? "Log in again." : await answer.text()));
+    const file = document.createElement("a");
+    file.href = URL.createObjectURL(await answer.blob());
+    file.download = link.download;
+    file.click();
+    setTimeout(() => URL.revokeObjectURL(file.href), DOWNLOAD_KEPT_MS);
+  } catch {
+    toast(failure("The node has not answered."));
   }
 }
 
@@ -281,6 +298,12 @@ document.addEventListener("keydown", (event) => {
   }
 });
 document.addEventListener("click", (event) => COMMANDS[event.target.closest("[data-command]")?.dataset.command]?.());
+document.addEventListener("click", (event) => {
+  const link = event.target.closest("a[download]");
+  if (!link) return;
+  event.preventDefault();
+  download(link);
+});
 document.addEventListener("input", (event) => event.target.form?.setAttribute("data-dirty", ""));
 // An editor that is closed forgets its text. This event does not bubble.
 document.addEventListener("toggle", ({ target }) => {

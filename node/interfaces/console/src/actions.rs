@@ -11,14 +11,14 @@ use callboard_admin::client::AdminClient;
 use callboard_admin::data::{MethodAnswer, ScheduleChanges};
 use callboard_admin::parameters::{InvalidParameter, from_fields};
 use callboard_admin::requests::{
-    CallActor, DeleteActor, DeleteActorValue, DeleteKieValue, DeleteReminders, DeleteSetting,
-    DiscardParked, DrainNode, FireReminders, ListSettingStores, MarkInstance, PurgeTopic,
-    PurgeWorkflow, PurgeWorkflows, RaiseWorkflowEvent, RedeliverParked, RemoveConsumerGroup,
+    CallActor, ChangeWorkflows, DeleteActor, DeleteActorValue, DeleteKieValue, DeleteReminders,
+    DeleteSetting, DiscardParked, DrainNode, FireReminders, ListSettingStores, MarkInstance,
+    PurgeTopic, PurgeWorkflow, RaiseWorkflowEvent, RedeliverParked, RemoveConsumerGroup,
     RerunWorkflow, ResumeWorkflow, SendBackLetters, SetActorValue, SetKieValue, SetSetting,
     SuspendWorkflow, TerminateWorkflow, TraceProxy,
 };
 use callboard_admin::topics::TopicChange;
-use callboard_admin::workflows::PurgedWorkflows;
+use callboard_admin::workflows::ChangedWorkflows;
 use callboard_util::human;
 use http::StatusCode;
 
@@ -30,8 +30,8 @@ use crate::words;
 
 /// The maximum number of pages that a bulk action on reminders or workflows processes.
 const MAX_PAGES: usize = 200;
-/// The maximum number of failures that an action lists.
-const MAX_LISTED_FAILURES: usize = 5;
+/// The maximum number of failures, and of skipped items, that an action lists.
+const MAX_LISTED: usize = 5;
 
 /// The rendered result of an action. The console's JavaScript extracts it from the response and
 /// shows it on the current page.
@@ -196,9 +196,10 @@ async fn perform(
             run_simple::<PurgeWorkflow>(visit, form, (), "The instance is deleted.").await?
         }
         RerunWorkflow::NAME => rerun(visit, parse_request(form)?, body).await?,
-        PurgeWorkflows::NAME => {
-            let first: PurgeWorkflows = parse_request(form)?;
-            change_all(visit, "Purged", move |after| PurgeWorkflows {
+        ChangeWorkflows::NAME => {
+            let first: ChangeWorkflows = parse_request(form)?;
+            let verb = first.action.past_tense();
+            change_all(visit, verb, move |after| ChangeWorkflows {
                 after,
                 ..first.clone()
             })
@@ -309,6 +310,7 @@ fn topic_outcome(label: &str, change: TopicChange) -> ActionOutcome {
 /// The result of a bulk action on one page of items.
 struct ChangedPage {
     done: u64,
+    skipped: Vec<String>,
     failed: Vec<String>,
     next: Option<String>,
 }
@@ -317,39 +319,58 @@ impl From<ScheduleChanges> for ChangedPage {
     fn from(page: ScheduleChanges) -> Self {
         Self {
             done: page.done,
+            skipped: Vec::new(),
             failed: page.failed,
             next: page.next,
         }
     }
 }
 
-impl From<PurgedWorkflows> for ChangedPage {
-    fn from(page: PurgedWorkflows) -> Self {
+impl From<ChangedWorkflows> for ChangedPage {
+    fn from(page: ChangedWorkflows) -> Self {
         Self {
-            done: page.purged.len() as u64,
+            done: page.changed.len() as u64,
+            skipped: page.skipped,
             failed: page.failed,
             next: page.next,
         }
+    }
+}
+
+/// The items that a bulk action has not changed: their number, and the reasons of the first ones.
+#[derive(Default)]
+struct UnchangedItems {
+    count: usize,
+    reasons: Vec<String>,
+}
+
+impl UnchangedItems {
+    fn add(&mut self, reasons: Vec<String>) {
+        self.count += reasons.len();
+        self.reasons.extend(reasons);
+        self.reasons.truncate(MAX_LISTED);
     }
 }
 
 /// Runs a bulk action over at most `MAX_PAGES` pages. `page_after` builds the request for the page
 /// that follows a cursor.
-async fn change_all<R: ConsoleAction<Body = (), Response: Into<ChangedPage>>>(
+async fn change_all<R: ConsoleAction<Body: Default, Response: Into<ChangedPage>>>(
     visit: &PageVisit,
     verb: &str,
     page_after: impl Fn(Option<String>) -> R,
 ) -> ApiResult<ActionOutcome> {
     let mut done = 0;
-    let mut failed = 0;
-    let mut failures = Vec::new();
+    let mut skipped = UnchangedItems::default();
+    let mut failed = UnchangedItems::default();
     let mut next = None;
     for _ in 0..MAX_PAGES {
-        let page: ChangedPage = visit.request(page_after(next)).await?.into();
+        let page: ChangedPage = visit
+            .send(page_after(next), R::Body::default())
+            .await?
+            .into();
         done += page.done;
-        failed += page.failed.len();
-        failures.extend(page.failed);
-        failures.truncate(MAX_LISTED_FAILURES);
+        skipped.add(page.skipped);
+        failed.add(page.failed);
 
         next = page.next;
         if next.is_none() {
@@ -357,23 +378,26 @@ async fn change_all<R: ConsoleAction<Body = (), Response: Into<ChangedPage>>>(
         }
     }
 
-    let title = format!("{verb}: {}.", human::count(done));
+    let mut title = format!("{verb}: {}.", human::count(done));
+    for (label, items) in [("Failed", &failed), ("Skipped", &skipped)] {
+        if items.count > 0 {
+            title += &format!(" {label}: {}.", human::count(items.count));
+        }
+    }
+
     let truncation_note = if next.is_some() {
         "There are more. The command line handles all of them."
     } else {
         ""
     };
-    let details = failures
-        .iter()
-        .map(|failure| inline("item", failure))
+    let reasons = failed.reasons.iter().chain(&skipped.reasons);
+    let details = reasons
+        .map(|reason| inline("item", reason))
         .collect::<Markup>()
         .note(truncation_note);
 
-    Ok(match failed {
+    Ok(match failed.count {
         0 => ActionOutcome::success(&title, details),
-        _ => ActionOutcome::failure(
-            &format!("{title} Failed: {}.", human::count(failed)),
-            details,
-        ),
+        _ => ActionOutcome::failure(&title, details),
     })
 }

@@ -77,7 +77,7 @@ actions! {
     TerminateWorkflow: "terminate";
     RerunWorkflow: "rerun", optional "step" "newId";
     PurgeWorkflow: "purge-workflow";
-    PurgeWorkflows: "purge-workflows";
+    ChangeWorkflows: "change-workflows", optional "activity";
     SetSetting: "set-item", optional "namespace" "store";
     DeleteSetting: "delete-item";
     SetKieValue: "set-kie", optional "domain" "project" "labels" "type";

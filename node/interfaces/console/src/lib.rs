@@ -8,6 +8,7 @@
 //! pages     one function for each page: it queries the cluster API, and arranges the responses
 //! forms     the fields of a form, and the request that it stands for
 //! actions   the POSTs below /do/
+//! downloads the whole payloads of workflows, as files
 //! view      the parts of a page. Only the templates write HTML, and they escape every text
 //! drawings  charts, the ring and the map of calls, as SVG
 //! words     relative times, sentences and JSON for people
@@ -38,6 +39,7 @@
 //! - A *step* of a trace is one timed part of a call on one node.
 
 mod actions;
+mod downloads;
 mod drawings;
 mod forms;
 mod guard;

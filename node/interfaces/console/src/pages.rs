@@ -16,8 +16,8 @@
 //! | `/reminders?view=&type=` | `reminders` | `filter`, `schedule`, `dropped` |
 //! | `/topics`, `/topic?topic=&group=` | `topics`, `topic` | `topics`; `groups`, `events` or `parked` |
 //! | `/event?topic=&group=&event=` | `event` | `event` |
-//! | `/workflows?app=&name=&status=&since=&before=` | `workflows` | `filter`, `instances`, `by-id` |
-//! | `/workflow?app=&id=` | `workflow` | `waiting`, `summary`, `error`, `input`, `output`, `timeline`, `raise` or `rerun` |
+//! | `/workflows?app=&name=&status=&since=&before=` | `workflows` | `filter`, `instances`, `rerun`, `workers`, `by-id` |
+//! | `/workflow?app=&id=&view=` | `workflow` | `waiting`, `summary`, `error`, `input`, `output`, `timeline`, `raise` or `rerun` |
 //! | `/services`, `/service?id=` | `services`, `service` | `services`; `summary`, `instances`, `methods` |
 //! | `/configuration`, `/item?key=` | `configuration`, `item` | `items`, `kie`; `value`, `history` |
 //! | `/proxies`, `/proxy?name=` | `proxies`, `proxy` | `proxies`; `trace` |

@@ -24,7 +24,7 @@ use crate::guard::OriginGuard;
 use crate::pages::{self, NavigationLink, SECTIONS};
 use crate::view::{ConsolePage, markup};
 use crate::visit::{ACTION_TIMEOUT, ConsoleBackend, PageVisit, READ_TIMEOUT};
-use crate::{actions, words};
+use crate::{actions, downloads, words};
 
 /// The maximum size of a form's body.
 const MAX_FORM_BYTES: u64 = 4 << 20;
@@ -188,7 +188,8 @@ impl ConsoleServer {
     }
 }
 
-/// Serves a static file or a page. A user whom the cluster API does not accept gets the login page.
+/// Serves a static file, a download or a page. A user whom the cluster API does not accept gets the
+/// login page.
 async fn handle_get(mut visit: PageVisit, headers: &HeaderMap) -> Response<Body> {
     if let Some((_, content_type, content)) = STATIC_FILES
         .into_iter()
@@ -234,6 +235,10 @@ async fn handle_get(mut visit: PageVisit, headers: &HeaderMap) -> Response<Body>
             .headers_mut()
             .insert(LOCATION, HeaderValue::from_static("/"));
         return response;
+    }
+
+    if visit.path == downloads::PAYLOAD_PATH {
+        return downloads::serve_payload(&visit).await;
     }
 
     match pages::build_page(&visit).await {

@@ -214,6 +214,21 @@ pub fn link(class: &str, text: impl ToString, href: String) -> Markup {
     })
 }
 
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"<a class="download" href="{{ href }}" download="{{ file_name }}">Download</a>"#
+)]
+struct DownloadLink<'a> {
+    href: &'a str,
+    file_name: &'a str,
+}
+
+/// Renders a link that saves a file. `href` must be a path within the console.
+pub fn download_link(href: &str, file_name: &str) -> Markup {
+    markup(&DownloadLink { href, file_name })
+}
+
 pub fn badge(tone: Tone, text: impl ToString) -> Markup {
     markup(&InlineText {
         class: "badge",
@@ -404,6 +419,8 @@ pub struct ActionForm {
     target: String,
     hidden: Vec<(&'static str, String)>,
     fields: Vec<FormField>,
+    /// The name and the label of each checkbox.
+    checkboxes: Vec<(&'static str, &'static str)>,
     button: String,
     button_class: &'static str,
     /// The question that the user must confirm.
@@ -492,6 +509,12 @@ impl ActionForm {
         self
     }
 
+    /// Adds a checkbox behind the other fields. It sends `true` if it is checked.
+    pub fn checkbox(mut self, name: &'static str, label: &'static str) -> Self {
+        self.checkboxes.push((name, label));
+        self
+    }
+
     pub fn confirm(self, question: String) -> Self {
         Self { question, ..self }
     }
@@ -536,8 +559,8 @@ impl ActionForm {
 }
 
 /// Renders tabs for the views of a page, each given as label, URL, and whether it is current.
-pub fn tabs(views: impl IntoIterator<Item = (&'static str, String, bool)>) -> Markup {
-    let tab = |(label, href, is_current): (&str, String, bool)| {
+pub fn tabs<L: ToString>(views: impl IntoIterator<Item = (L, String, bool)>) -> Markup {
+    let tab = |(label, href, is_current): (L, String, bool)| {
         link(if is_current { "current" } else { "" }, label, href)
     };
     views

@@ -142,6 +142,7 @@ async fn every_page_shows_a_script_tag_as_text() {
         "/proxy",
         "/topic",
         "/event",
+        "/workflow",
     ];
     let names = [
         "id", "type", "q", "node", "name", "key", "pubsub", "topic", "group", "event",
@@ -179,6 +180,28 @@ async fn a_stranger_gets_only_the_login_page() {
         page.contains("data-page=\"login\"") && !page.contains("alert(1)"),
         "{page}"
     );
+}
+
+#[tokio::test]
+async fn a_download_needs_a_role_and_is_never_a_page() {
+    let hostile = percent_encode("../a\"\r\n<b>.html");
+    let target = format!("/workflow/payload?app=shop&id={hostile}&payload=input");
+
+    let (head, _) = ask(&console(), "GET", &target, "reader", String::new()).await;
+    assert_eq!(head.status(), 200);
+    for (name, value) in [
+        ("content-type", "application/octet-stream"),
+        ("x-content-type-options", "nosniff"),
+        (
+            "content-disposition",
+            "attachment; filename=\"___a____b__html-input.txt\"",
+        ),
+    ] {
+        assert_eq!(head.headers()[name], value);
+    }
+
+    let (head, _) = ask(&console(), "GET", &target, "", String::new()).await;
+    assert_eq!(head.status(), 401);
 }
 
 #[tokio::test]
@@ -244,6 +267,7 @@ async fn each_form_of_the_pages_is_a_valid_request() {
         "/service?id=*",
         "/item?key=*&labels=*&store=*",
         "/proxy?name=*",
+        "/workflows?app=*",
     ] {
         let (_, page) = ask(
             &console,
@@ -271,7 +295,7 @@ async fn each_form_of_the_pages_is_a_valid_request() {
             actions.insert(action.to_owned());
         }
     }
-    assert_eq!(actions.len(), 18, "{actions:?}");
+    assert_eq!(actions.len(), 19, "{actions:?}");
 }
 
 #[tokio::test]
