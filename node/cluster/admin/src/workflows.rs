@@ -333,9 +333,10 @@ pub struct WorkflowConcurrencyLimits {
 pub enum BulkAction {
     /// Ends instances that have not ended, with their children.
     Terminate,
-    /// Suspends pending and running instances.
+    /// Suspends pending, running and stalled instances.
     Suspend,
-    /// Resumes suspended instances.
+    /// Resumes suspended and stalled instances. An activity that has crashed its workers gets
+    /// another attempt.
     Resume,
     /// Starts a copy of each failed instance. The filter may name another terminal status.
     Rerun,
@@ -348,8 +349,11 @@ impl BulkAction {
     pub const fn applies_to(self, status: WorkflowPhase) -> bool {
         match self {
             Self::Terminate => !status.has_ended(),
-            Self::Suspend => matches!(status, WorkflowPhase::Pending | WorkflowPhase::Running),
-            Self::Resume => matches!(status, WorkflowPhase::Suspended),
+            Self::Suspend => matches!(
+                status,
+                WorkflowPhase::Pending | WorkflowPhase::Running | WorkflowPhase::Stalled
+            ),
+            Self::Resume => matches!(status, WorkflowPhase::Suspended | WorkflowPhase::Stalled),
             Self::Rerun | Self::Purge => status.has_ended(),
         }
     }

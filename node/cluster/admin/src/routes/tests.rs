@@ -97,8 +97,8 @@ fn a_refusal_names_the_parameter() {
 #[test]
 fn a_change_by_filter_selects_only_statuses_that_its_action_applies_to() {
     for (query, expected) in [
-        ("action=suspend", "PENDING RUNNING"),
-        ("action=resume", "SUSPENDED"),
+        ("action=suspend", "PENDING RUNNING STALLED"),
+        ("action=resume", "SUSPENDED STALLED"),
         ("action=terminate", "PENDING RUNNING SUSPENDED STALLED"),
         ("action=terminate&status=FAILED", ""),
         ("action=rerun", "FAILED"),

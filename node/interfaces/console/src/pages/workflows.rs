@@ -146,15 +146,21 @@ fn lifecycle_buttons(visit: &PageVisit, line: &WorkflowLine) -> Markup {
             .into_markup();
     }
 
-    let toggle = if line.status == WorkflowPhase::Suspended {
-        visit.form(&about!(line, ResumeWorkflow {}), "Resume")
-    } else {
-        visit.form(&about!(line, SuspendWorkflow {}), "Suspend")
-    };
+    // A stalled instance may be suspended or not. Some kinds of stall refuse both requests.
+    let suspend = visit
+        .form(&about!(line, SuspendWorkflow {}), "Suspend")
+        .only_if(line.status != WorkflowPhase::Suspended);
+    let resume = visit
+        .form(&about!(line, ResumeWorkflow {}), "Resume")
+        .only_if(matches!(
+            line.status,
+            WorkflowPhase::Suspended | WorkflowPhase::Stalled
+        ));
     let terminate = visit.form(&about!(line, TerminateWorkflow {}), "Terminate");
-    toggle
-        .only_if(line.status != WorkflowPhase::Stalled)
+
+    suspend
         .into_markup()
+        .and(resume.into_markup())
         .and(terminate.danger().confirm(question("End")).into_markup())
 }
 
@@ -195,11 +201,7 @@ fn raise_or_rerun(visit: &PageVisit, details: &WorkflowDetails) -> Markup {
             form.field("event", "Name", "", "")
                 .required()
                 .text_area("Payload, as JSON", "", "{}");
-        panel("raise", "Raise an event").body(
-            form.primary()
-                .only_if(line.status != WorkflowPhase::Stalled)
-                .into_markup(),
-        )
+        panel("raise", "Raise an event").body(form.primary().into_markup())
     }
 }
 

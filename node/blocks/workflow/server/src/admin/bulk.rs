@@ -15,6 +15,7 @@ use callboard_handler::cursor::invalid_cursor;
 use callboard_http::error::ApiError;
 use callboard_proto::taskhub::RerunWorkflowFromEventRequest;
 use callboard_types::Timestamp;
+use callboard_workflow_core::events::from_wire;
 use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::refusal::InstanceRefusalKind;
 use callboard_workflow_core::requests::{Insistence, Payloads, TreeReach};
@@ -156,6 +157,8 @@ enum SkipReason {
     Purged,
     #[error("it has started again in the meantime")]
     StartedAgain,
+    #[error("its kind of stall refuses this")]
+    Stalled,
     #[error("it ends with its parent")]
     EndsWithParent,
     #[error("it is a child, and runs again only with its parent")]
@@ -182,6 +185,8 @@ impl From<Error> for Unchanged {
             SkipReason::Purged.into()
         } else if error.is_refusal(InstanceRefusalKind::Replaced) {
             SkipReason::StartedAgain.into()
+        } else if error.is_refusal(InstanceRefusalKind::Stalled) {
+            SkipReason::Stalled.into()
         } else {
             Self::Failed(error)
         }
@@ -232,6 +237,7 @@ impl BulkChange {
     async fn has_matching_parent(&self, key: &InstanceKey) -> Result<bool, Error> {
         let state = self.workflows.get(key, Payloads::Without).await?;
         let state = state.unwrap_or_default();
+        let created = from_wire(state.created_timestamp);
         let Some(id) = state.parent_instance_id.filter(|id| !id.is_empty()) else {
             return Ok(false);
         };
@@ -239,7 +245,10 @@ impl BulkChange {
         let app = state.parent_app_id.as_deref().unwrap_or(&key.app);
         let parent = InstanceKey::new(key.namespace.clone(), app, id);
         match self.workflows.get(&parent, Payloads::Without).await {
-            Ok(state) => Ok(state.is_some_and(|state| self.query.matches(&parent, &state))),
+            // A parent that has continued as new since then does not reach this child.
+            Ok(state) => Ok(state.is_some_and(|state| {
+                from_wire(state.created_timestamp) <= created && self.query.matches(&parent, &state)
+            })),
             Err(error) if error.is_corruption() => Ok(false),
             Err(error) => Err(error),
         }

@@ -104,7 +104,7 @@ fn describe_reason(reason: &WaitReason, now: Timestamp) -> String {
     match reason {
         WaitReason::Stalled { description } => {
             format!(
-                "a worker that can continue it: {}",
+                "the end of a stall: {}",
                 human::ellipsize(description.trim_end_matches('.'), MAX_NAME_CHARS)
             )
         }
@@ -209,8 +209,8 @@ mod tests {
         let stall = WaitReason::Stalled {
             description: "Version not available: v1".to_owned(),
         };
-        let stalled = "Since 00:01:00 UTC it waits for a worker that can continue it: Version \
-                       not available: v1.";
+        let stalled = "Since 00:01:00 UTC it waits for the end of a stall: Version not \
+                       available: v1.";
         assert_eq!(
             said(vec![stall, activity("bank")]),
             (true, stalled.to_owned())

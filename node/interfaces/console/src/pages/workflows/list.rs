@@ -300,9 +300,13 @@ impl BulkForms<'_> {
         let consequence = match action {
             BulkAction::Suspend | BulkAction::Resume => "",
             BulkAction::Terminate | BulkAction::Purge => {
-                " This includes all children, and cannot be undone."
+                " This includes all children, and those that have come to match since the count. It \
+                 cannot be undone."
             }
-            BulkAction::Rerun => " Children, and instances that have a copy already, are skipped.",
+            BulkAction::Rerun => {
+                " Steps that ran in parallel with that step run again, too. Children, and instances \
+                 that have a copy already, are skipped."
+            }
         };
 
         let button = format!("{} {total}", action.verb());
