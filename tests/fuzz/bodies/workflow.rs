@@ -2,7 +2,7 @@
 
 use callboard_machine::partition::{ActorOp, check_ops};
 use callboard_proto::taskhub::WorkflowResponse;
-use callboard_types::Timestamp;
+use callboard_types::{NodeId, Timestamp};
 use callboard_workflow_core::description::InstanceDescription;
 use callboard_workflow_core::events::is_terminal;
 use callboard_workflow_core::instance::WorkflowInstance;
@@ -18,7 +18,7 @@ pub fn workflow_answer(data: &[u8]) {
     if let Some(key) = ResponseKey::from_head(WorkKind::Activity, data)
         && let Some(id) = WorkId::from_token(key.clone(), &key.instance)
     {
-        assert_eq!(WorkId::from_token(key, &id.token(0)), Some(id));
+        assert_eq!(WorkId::from_token(key, &id.token(NodeId(1), 0)), Some(id));
     }
     let key = InstanceKey::new("default", "shop", "a");
     let now = Timestamp::from_secs(1);

@@ -18,31 +18,32 @@ use crate::events::{access_denied, as_start, event, failure, target_app, uuid};
 use crate::history::ExecutionHistory;
 use crate::keys::InstanceKey;
 use crate::limits::{
-    MAX_APPS, MAX_EVENTS, MAX_INSTANCE_BYTES, MAX_NAME_BYTES, MAX_OPEN_TASKS, OverWorkflowLimit,
-    check_limit,
+    MAX_APPS, MAX_EVENTS, MAX_INSTANCE_BYTES, MAX_NAME_BYTES, MAX_OPEN_TASKS, MAX_STEP_BYTES,
+    OverWorkflowLimit, check_limit,
 };
 use crate::notes::ExecutionSpan;
 use crate::requests::{InstanceOperation, InstanceStart};
 use crate::rows::{InstanceAddress, OutboxRow};
 use crate::scope::InstanceScope;
 
-/// Why the runtime fails an execution. A replay would give the same response, so another turn would
-/// not help.
+/// Why the actions of a turn cannot be recorded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExecutionFault {
-    #[error("the workflow has {0}. Divide it with child workflows or continue-as-new")]
+    /// The execution stalls, because other code may stay within the limit.
+    #[error("the workflow has {0}")]
     Limit(#[from] OverWorkflowLimit),
+    /// The execution fails.
     #[error("action {0} of the worker is invalid: {1}")]
     Invalid(i32, String),
 }
 
-impl ExecutionFault {
-    pub fn details(&self) -> TaskFailureDetails {
-        match self {
-            Self::Limit(_) => failure("WorkflowLimitExceeded", self),
-            Self::Invalid(..) => failure("InvalidWorkflowAction", self),
-        }
-    }
+/// The sizes that the limits of an instance apply to.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct InstanceBytes {
+    /// The size of the whole instance.
+    pub total: usize,
+    /// The size of what the next commit writes.
+    pub unstored: usize,
 }
 
 /// Adds the actions of one turn to a history. After a fault, the caller truncates the history, and
@@ -52,35 +53,43 @@ pub(crate) struct ActionRecorder<'a> {
     history: &'a mut ExecutionHistory,
     time: Timestamp,
     trace: Option<wire::TraceContext>,
-    /// The size of everything but the history.
-    other_bytes: usize,
+    /// The sizes before the first action.
+    initial: InstanceBytes,
+    initial_history_bytes: usize,
     messages: Vec<OutboxRow>,
+    message_bytes: usize,
     /// The ids of the tasks whose target is invalid or forbidden, each with its failure.
     unreachable: Vec<(i32, TaskFailureDetails)>,
 }
 
 impl<'a> ActionRecorder<'a> {
-    /// Creates a recorder. `reserved_bytes` is what the instance needs besides
-    /// history and outbox.
+    /// Creates a recorder. `bytes` is what the execution needs without the actions and without the
+    /// outbox.
     pub fn new(
         scope: &'a mut InstanceScope,
         history: &'a mut ExecutionHistory,
         time: Timestamp,
-        reserved_bytes: usize,
+        bytes: InstanceBytes,
     ) -> Self {
         let trace = history
             .events()
             .iter()
             .find_map(as_start)
             .and_then(ExecutionSpan::child_context);
-        let other_bytes = reserved_bytes + scope.outbox.bytes();
+        let initial = InstanceBytes {
+            total: bytes.total + scope.outbox.bytes(),
+            unstored: bytes.unstored + scope.outbox.unstored_bytes(),
+        };
+
         Self {
+            initial,
+            initial_history_bytes: history.bytes(),
             scope,
             history,
             time,
             trace,
-            other_bytes,
             messages: Vec::new(),
+            message_bytes: 0,
             unreachable: Vec::new(),
         }
     }
@@ -241,11 +250,12 @@ impl<'a> ActionRecorder<'a> {
             self.history.events().len(),
             MAX_EVENTS,
         )?;
-        Ok(check_limit(
-            "bytes in its history",
-            self.history.bytes() + self.other_bytes,
-            MAX_INSTANCE_BYTES,
-        )?)
+
+        let added = self.history.bytes() - self.initial_history_bytes + self.message_bytes;
+        let InstanceBytes { total, unstored } = self.initial;
+        check_limit("bytes in its history", total + added, MAX_INSTANCE_BYTES)?;
+        check_limit("bytes in one step", unstored + added, MAX_STEP_BYTES)?;
+        Ok(())
     }
 
     /// Resolves the target of an action, which must be a valid key in the same namespace.
@@ -289,7 +299,7 @@ impl<'a> ActionRecorder<'a> {
 
     fn send(&mut self, target: InstanceAddress, operation: InstanceOperation) {
         let row = self.scope.message(vec![target], operation);
-        self.other_bytes += row.encoded_len();
+        self.message_bytes += row.encoded_len();
         self.messages.push(row);
     }
 
@@ -418,6 +428,17 @@ pub(crate) fn result_event(
             task_execution_id,
         })
     }
+}
+
+/// Builds the router of the event for the result of a task. As in Dapr, that of an activity is a
+/// copy, and that of a child leads from the child's app to the parent's.
+pub(crate) fn result_router(task: &HistoryEvent) -> Option<TaskRouter> {
+    let mut router = task.router.clone()?;
+    if let Some(EventType::ChildWorkflowInstanceCreated(_)) = task.event_type {
+        let parent_app = std::mem::replace(&mut router.source_app_id, target_app(task).to_owned());
+        router.target_app_id = Some(parent_app);
+    }
+    Some(router)
 }
 
 /// The id of a child that its parent has not named.

@@ -1,8 +1,8 @@
 //! Describes for operators what a workflow instance has done, and what it waits for.
 //!
 //! An instance that has not ended always waits for something. A *turn* is one replay of its history
-//! by a worker. It is *stalled* if the workers' code or message size limit does not fit that
-//! history.
+//! by a worker. It is *stalled* if it cannot go on with the workers or the limits that its app has
+//! now.
 
 use std::collections::BTreeMap;
 

@@ -108,6 +108,14 @@ pub(crate) fn as_start(event: &HistoryEvent) -> Option<&ExecutionStartedEvent> {
     }
 }
 
+/// The named version that the first turn of a history has chosen.
+pub(crate) fn named_version(history: &[HistoryEvent]) -> Option<&str> {
+    let Some(EventType::WorkflowStarted(turn)) = &history.first()?.event_type else {
+        return None;
+    };
+    turn.version.as_ref()?.name.as_deref()
+}
+
 /// The app at which the action of this event takes effect.
 pub(crate) fn target_app(event: &HistoryEvent) -> &str {
     event.router.as_ref().map_or("", |router| {

@@ -4,7 +4,7 @@
 //! into the history. Suspension and termination change the status at once, so they need no worker.
 //!
 //! A *task* is an activity, a timer or a child, and is *open* until it has a result. An execution
-//! *stalls* if the workers' code or message size limit does not fit its history.
+//! *stalls* if it cannot go on with the workers or the limits that its app has now.
 
 use std::time::Duration;
 
@@ -15,26 +15,29 @@ use callboard_proto::taskhub::{
 use callboard_types::Timestamp;
 use prost::Message;
 
-use crate::actions::{ExecutionFault, result_event};
+use crate::actions::{InstanceBytes, result_event, result_router};
 use crate::events::{
-    EventRole, NO_ID, as_start, event, failure, from_wire, is_terminal, role, status_name,
-    target_app, uuid,
+    EventRole, NO_ID, as_start, event, failure, from_wire, is_terminal, named_version, role,
+    status_name, target_app, uuid,
 };
 use crate::history::{ExecutionHistory, child_address};
 use crate::keys::InstanceKey;
-use crate::limits::{MAX_INBOX_BYTES, MAX_INBOX_EVENTS, MAX_INSTANCE_BYTES, check_limit};
+use crate::limits::{
+    MAX_INBOX_BYTES, MAX_INBOX_EVENTS, MAX_INSTANCE_BYTES, MAX_REWRITE_BYTES, MAX_TURN_BYTES,
+    check_limit,
+};
 use crate::notes::{ExecutionNote, ExecutionSpan, NoteSubject};
+use crate::queue::DueWork;
 use crate::refusal::{InstanceRefusal, InstanceRefusalKind};
 use crate::requests::TaskResult;
-use crate::rows::{self, CorruptInstance, InstanceAddress, InstanceMeta, InstanceRows};
+use crate::rows::{self, CorruptInstance, EventRows, InstanceAddress, InstanceMeta, InstanceRows};
 use crate::scope::InstanceScope;
-use crate::worker_response::version_conflict;
+use crate::stall::{Stall, StallKind};
+use crate::worker_response::{ResponseFit, response_fit};
 
 /// How far event times may run ahead of the clock in order to keep rising. If the clock is set back
 /// by more, they follow it.
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(60);
-/// How many stalls an execution remembers.
-const MAX_STALLS: usize = 8;
 /// The maximum size of the description of a stall, and of the error of a span.
 const MAX_TEXT_BYTES: usize = 1_024;
 
@@ -49,12 +52,19 @@ pub struct Execution {
     /// their results only show which activities need not run again.
     pub(crate) inbox: Vec<HistoryEvent>,
     pub(crate) inbox_bytes: usize,
-    /// How many leading events of the inbox are already stored, and need not be written again.
-    pub(crate) stored_inbox: usize,
-    /// How many leading events of the history are already stored, and need not be written again.
-    pub(crate) stored_history: usize,
+    /// The rows of the inbox. Their first events may have moved into the history.
+    pub(crate) inbox_rows: EventRows,
+    pub(crate) history_rows: EventRows,
     /// The turn that a worker is running: its time, and how many events of the inbox it was given.
     pub(crate) turn: Option<(Timestamp, usize)>,
+}
+
+/// What [`Execution::move_inbox_to_history`] has changed.
+pub(crate) struct InboxMove {
+    count: usize,
+    history_length: usize,
+    stored_events: usize,
+    inbox_offset: u64,
 }
 
 impl Execution {
@@ -64,8 +74,8 @@ impl Execution {
     ///
     /// The rows are corrupt.
     pub fn load(key: &InstanceKey, rows: &InstanceRows) -> Result<Option<Self>, CorruptInstance> {
-        let past = rows::decode_events(rows, rows::HISTORY)?;
-        let inbox = rows::decode_events(rows, rows::INBOX)?;
+        let (past, history_rows) = rows::decode_events(rows, rows::HISTORY)?;
+        let (mut inbox, mut inbox_rows) = rows::decode_events(rows, rows::INBOX)?;
         let Some(meta) = rows.get(rows::META_KEY) else {
             // A purge deletes the events together with the meta row.
             return if past.is_empty() && inbox.is_empty() {
@@ -75,6 +85,10 @@ impl Execution {
             };
         };
         let meta: InstanceMeta = rows::decode(meta)?;
+
+        let moved = usize::try_from(meta.inbox_offset).map_err(|_| CorruptInstance)?;
+        inbox_rows.stored_events = inbox.len().checked_sub(moved).ok_or(CorruptInstance)?;
+        inbox.drain(..moved);
 
         // Missing rows count as corruption: a replay of a history without its last steps would run
         // their activities again.
@@ -99,18 +113,13 @@ impl Execution {
             .map(rows::decode)
             .transpose()?;
         let mut execution = Self::empty(key, meta, start, propagated);
-        execution.stored_history = past.len();
-        execution.stored_inbox = inbox.len();
+        execution.history_rows = history_rows;
+        execution.inbox_rows = inbox_rows;
 
         for event in past {
             execution.history.push(event);
         }
-        for event in inbox {
-            if let EventRole::ResultOf(id) = role(&event) {
-                execution.history.close(id);
-            }
-            execution.enqueue(event);
-        }
+        execution.restore_inbox(inbox);
         Ok(Some(execution))
     }
 
@@ -131,7 +140,14 @@ impl Execution {
 
     /// Returns the state that clients see, with all payloads.
     pub fn state(&self) -> wire::WorkflowState {
-        self.meta.state(&self.start, self.history.events().last())
+        let events = self.history.events();
+        self.meta
+            .state(&self.start, named_version(events), events.last())
+    }
+
+    /// When the execution was accepted.
+    pub fn created(&self) -> Timestamp {
+        Timestamp(self.meta.created)
     }
 
     /// The execution that has started this one as its child.
@@ -167,11 +183,10 @@ impl Execution {
         self.turn.is_some()
     }
 
-    /// Returns a predicate for whether the code that has produced a response fits the history. A
-    /// response that does not fit stalls the execution.
-    pub fn version_check(&self) -> impl Fn(&wire::WorkflowResponse) -> bool + use<> {
-        let patches = self.history.patches().to_vec();
-        move |response| version_conflict(None, &patches, response).is_none()
+    /// Returns a function that judges how the code that has produced a response fits the history.
+    pub fn response_check(&self) -> impl Fn(&wire::WorkflowResponse) -> ResponseFit + use<> {
+        let patches = self.history.patches().clone();
+        move |response| response_fit(None, &patches, response)
     }
 
     /// Whether a task has no result.
@@ -179,11 +194,48 @@ impl Execution {
         self.history.is_open(task)
     }
 
-    /// The activities without a result, each with the app that runs it.
-    pub fn open_activities(&self) -> impl Iterator<Item = (i32, &str)> {
-        self.history
-            .open_activities()
-            .map(|task| (task.event_id, target_app(task)))
+    /// The turn, if one is due. `app` is the app of the instance.
+    pub fn due_turn<'a>(&'a self, app: &'a str) -> Option<DueWork<'a>> {
+        self.needs_turn().then(|| {
+            let first_event = self.inbox.first().and_then(|event| event.timestamp);
+            DueWork::new(
+                None,
+                app,
+                self.name(),
+                self.due_since(from_wire(first_event)),
+            )
+        })
+    }
+
+    /// The activities without a result, oldest first.
+    ///
+    /// An activity is as old as the event that has led to it. So the order of a backlog does not
+    /// depend on which turn a worker finishes first.
+    pub fn due_activities(&self) -> impl Iterator<Item = DueWork<'_>> {
+        self.history.open_activities().filter_map(|(task, cause)| {
+            let Some(EventType::TaskScheduled(activity)) = &task.event_type else {
+                return None;
+            };
+            let since = self.due_since(cause);
+            Some(DueWork::new(
+                Some(task.event_id),
+                target_app(task),
+                &activity.name,
+                since,
+            ))
+        })
+    }
+
+    /// Returns when an event of this time made work due. The events of a rerun are older than its
+    /// execution, and a scheduled start is accepted early.
+    fn due_since(&self, cause: Timestamp) -> Timestamp {
+        let scheduled = from_wire(self.start.scheduled_start_timestamp);
+        cause.max(scheduled).max(self.created())
+    }
+
+    /// The turn that is due, and the activities without a result. `app` is that of the instance.
+    pub fn due_work<'a>(&'a self, app: &'a str) -> impl Iterator<Item = DueWork<'a>> {
+        self.due_turn(app).into_iter().chain(self.due_activities())
     }
 
     /// Builds the request that a worker gets for an activity. It is the same for each attempt.
@@ -267,14 +319,33 @@ impl Execution {
             history,
             inbox: Vec::new(),
             inbox_bytes: 0,
-            stored_inbox: 0,
-            stored_history: 0,
+            inbox_rows: EventRows::default(),
+            history_rows: EventRows::default(),
             turn: None,
         }
     }
 
     pub(crate) fn bytes(&self) -> usize {
         self.history.bytes() + self.inbox_bytes + self.meta.custom_status().len()
+    }
+
+    /// Returns the size of the execution, and of the part that the next commit writes.
+    pub(crate) fn sizes(&self) -> InstanceBytes {
+        let new_history = &self.history.events()[self.history_rows.stored_events..];
+        let new_inbox = &self.inbox[self.inbox_rows.stored_events..];
+
+        let mut unstored = new_history
+            .iter()
+            .chain(new_inbox)
+            .map(Message::encoded_len)
+            .sum();
+        if self.history_rows.stored_events == 0 {
+            unstored += self.history.inherited().map_or(0, Message::encoded_len);
+        }
+        InstanceBytes {
+            total: self.bytes(),
+            unstored,
+        }
     }
 
     /// Advances the execution's clock, and returns a time that no earlier event has.
@@ -312,6 +383,32 @@ impl Execution {
         self.inbox.push(event);
     }
 
+    /// Fills the empty inbox with events that were accepted earlier, and closes the tasks of their
+    /// results.
+    fn restore_inbox(&mut self, events: Vec<HistoryEvent>) {
+        self.inbox_bytes = 0;
+        for event in events {
+            if let EventRole::ResultOf(id) = role(&event) {
+                self.history.close(id);
+            }
+            self.enqueue(event);
+        }
+    }
+
+    /// Returns how many events of the inbox the next turn takes. They must fit into one step.
+    pub(crate) fn events_for_turn(&self) -> usize {
+        if self.inbox_bytes <= MAX_TURN_BYTES {
+            return self.inbox.len();
+        }
+
+        let mut bytes = 0;
+        let fitting = self.inbox.iter().take_while(|event| {
+            bytes += event.encoded_len();
+            bytes <= MAX_TURN_BYTES
+        });
+        fitting.count().max(1)
+    }
+
     /// Records the beginning of a turn in the history, followed by the first `count` events of the
     /// inbox.
     pub(crate) fn move_inbox_to_history(
@@ -319,11 +416,17 @@ impl Execution {
         time: Timestamp,
         version: Option<wire::WorkflowVersion>,
         count: usize,
-    ) {
+    ) -> InboxMove {
         debug_assert!(
             count <= self.inbox.len(),
             "the events of a turn stay in the inbox until the turn ends"
         );
+        let moved = InboxMove {
+            count,
+            history_length: self.history.events().len(),
+            stored_events: self.inbox_rows.stored_events,
+            inbox_offset: self.meta.inbox_offset,
+        };
 
         self.history.push(event(
             time,
@@ -334,13 +437,32 @@ impl Execution {
             self.history.push(event);
         }
 
-        self.stored_inbox = 0;
-        self.meta.needs_turn = false;
+        if self.inbox_bytes > MAX_REWRITE_BYTES && count < moved.stored_events {
+            // The rest is too large to be written again, so the rows keep the moved events.
+            self.inbox_rows.stored_events -= count;
+            self.meta.inbox_offset += count as u64;
+        } else {
+            self.inbox_rows.stored_events = 0;
+            self.meta.inbox_offset = 0;
+        }
 
         debug_assert!(
             !self.inbox.is_empty() || self.inbox_bytes == 0,
             "an empty inbox has no bytes"
         );
+        moved
+    }
+
+    /// Returns the events of a turn to the inbox, and drops what the history has gained since.
+    pub(crate) fn undo_move(&mut self, moved: InboxMove) {
+        let removed = self.history.split_off(moved.history_length);
+        // The first removed event is the beginning of the turn.
+        let mut inbox: Vec<_> = removed.into_iter().skip(1).take(moved.count).collect();
+        inbox.append(&mut self.inbox);
+
+        self.restore_inbox(inbox);
+        self.inbox_rows.stored_events = moved.stored_events;
+        self.meta.inbox_offset = moved.inbox_offset;
     }
 
     /// Takes an external event, a suspension or a resumption. Returns whether it has an effect.
@@ -378,7 +500,9 @@ impl Execution {
         self.accept(scope.now, signal, None);
         if !is_event {
             self.meta.is_suspended = suspends;
-            self.refresh_status();
+            if self.stall_kind().is_none() {
+                self.refresh_status();
+            }
         }
         Ok(true)
     }
@@ -425,12 +549,13 @@ impl Execution {
         scope: &mut InstanceScope,
         id: i32,
         output: Option<String>,
-        failure: Option<TaskFailureDetails>,
+        details: Option<TaskFailureDetails>,
     ) -> bool {
         let was_open = self.history.close(id);
         if !was_open {
             return false;
         }
+        self.meta.losses.remove(&id);
         let Some(task) = self.history.action(id) else {
             return false;
         };
@@ -440,11 +565,18 @@ impl Execution {
             return true;
         }
 
-        let result = result_event(task, output, failure);
+        let mut result = result_event(task, output, details);
+        if let Err(over) = check_limit("bytes in the result", result.encoded_len(), MAX_INBOX_BYTES)
+        {
+            result = result_event(task, None, Some(failure("TaskResultRefused", over)));
+        }
+
         let bytes = self.bytes() + result.encoded_len();
         match check_limit("bytes in its history", bytes, MAX_INSTANCE_BYTES) {
-            Ok(()) => self.accept(scope.now, result, task.router.clone()),
-            Err(over) => self.fail(scope, &over.into()),
+            Ok(()) => self.accept(scope.now, result, result_router(task)),
+            Err(over) => {
+                self.stall(scope.now, &Stall::over_limit(StallKind::Full, &over));
+            }
         }
         true
     }
@@ -452,6 +584,14 @@ impl Execution {
     /// Fires the timers and the scheduled start that are due.
     pub(crate) fn pass_time(&mut self, scope: &mut InstanceScope) {
         self.meta.starts_at.take_if(|due| *due <= scope.now.0);
+        if self
+            .meta
+            .stall_retry_at
+            .is_some_and(|due| due <= scope.now.0)
+        {
+            self.meta.stall_retry_at = None;
+            self.retry_crashing_activities();
+        }
 
         let mut due: Vec<_> = self
             .history
@@ -484,58 +624,6 @@ impl Execution {
         );
     }
 
-    /// Marks the execution as stalled. Returns whether this is a new stall.
-    pub(crate) fn stall(
-        &mut self,
-        now: Timestamp,
-        reason: wire::StalledReason,
-        description: &str,
-    ) -> bool {
-        let stall = wire::ExecutionStalledEvent {
-            reason: reason.into(),
-            description: Some(truncate_text(description)),
-        };
-        let stall = EventType::ExecutionStalled(stall);
-
-        // A stall for size does not replace an existing stall: its description changes with each
-        // result, and would hide a version conflict.
-        let is_known = reason == wire::StalledReason::PayloadSizeExceeded
-            || self
-                .meta
-                .stalls
-                .last()
-                .is_some_and(|last| last.event_type.as_ref() == Some(&stall));
-        if is_terminal(self.status()) || (self.status() == Status::Stalled && is_known) {
-            return false;
-        }
-
-        let time = self.tick(now);
-        self.meta.stalls.push(event(time, stall));
-        let excess = self.meta.stalls.len().saturating_sub(MAX_STALLS);
-        self.meta.stalls.drain(..excess);
-        self.meta.set_status(Status::Stalled);
-        true
-    }
-
-    /// Ends a stall if no turn is needed and all open activities fit, and returns whether it did.
-    /// `fits` gets the app and the bytes of an activity.
-    pub(crate) fn end_stall(&mut self, fits: impl Fn(&str, usize) -> bool) -> bool {
-        let bytes = |task| {
-            self.activity_request(task)
-                .map_or(0, |request| request.encoded_len())
-        };
-        let is_over = self.status() == Status::Stalled
-            && !self.needs_turn()
-            && self
-                .open_activities()
-                .all(|(task, app)| fits(app, bytes(task)));
-
-        if is_over {
-            self.refresh_status();
-        }
-        is_over
-    }
-
     pub(crate) fn terminate(
         &mut self,
         scope: &mut InstanceScope,
@@ -554,9 +642,9 @@ impl Execution {
         );
     }
 
-    pub(crate) fn fail(&mut self, scope: &mut InstanceScope, fault: &ExecutionFault) {
+    pub(crate) fn fail(&mut self, scope: &mut InstanceScope, details: TaskFailureDetails) {
         let workflow_status = Status::Failed.into();
-        let failure_details = Some(fault.details());
+        let failure_details = Some(details);
         self.abort(
             scope,
             wire::ExecutionCompletedEvent {
@@ -567,11 +655,12 @@ impl Execution {
         );
     }
 
-    /// Ends the execution without a worker. The history gets all that was accepted.
+    /// Ends the execution without a worker. The history gets what was accepted, as far as one step
+    /// can move it.
     fn abort(&mut self, scope: &mut InstanceScope, end: wire::ExecutionCompletedEvent) {
         if !self.inbox.is_empty() {
             let time = self.tick(scope.now);
-            self.move_inbox_to_history(time, None, self.inbox.len());
+            self.move_inbox_to_history(time, None, self.events_for_turn());
         }
         self.end(scope, NO_ID, end);
     }
@@ -601,6 +690,7 @@ impl Execution {
 
         self.meta.set_status(status);
         self.meta.starts_at = None;
+        self.meta.stall_retry_at = None;
         self.turn = None;
         self.report_end(scope);
     }
@@ -672,6 +762,6 @@ impl Execution {
     }
 }
 
-fn truncate_text(text: &str) -> String {
+pub(crate) fn truncate_text(text: &str) -> String {
     text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned()
 }

@@ -4,7 +4,7 @@
 //! Instance ids can be reused, so the id of a child may by now belong to an unrelated instance. A
 //! parent's requests therefore name its execution, and reach only what that has started.
 
-use callboard_proto::taskhub::{ExecutionTerminatedEvent, OrchestrationStatus as Status};
+use callboard_proto::taskhub::ExecutionTerminatedEvent;
 
 use crate::events::is_terminal;
 use crate::execution::Execution;
@@ -15,6 +15,7 @@ use crate::refusal::{InstanceRefusal, InstanceRefusalKind};
 use crate::requests::{Insistence, InstanceChange, InstanceOperation, InstancePrecondition};
 use crate::rows::{CorruptInstance, InstanceRows};
 use crate::scope::InstanceScope;
+use crate::stall::StallKind;
 
 /// Whether the instance with these rows will still send a result to the execution `parent`.
 ///
@@ -54,13 +55,25 @@ pub(crate) fn target_execution<'a>(
     let execution = found.ok_or_else(InstanceRefusal::not_found)?;
 
     execution.check_precondition(change.precondition.as_ref())?;
-    if execution.status() == Status::Stalled && change.insistence() == Insistence::Normal {
-        return Err(InstanceRefusal::stalled());
-    }
     Ok(execution)
 }
 
 impl Execution {
+    /// Checks that a request is forced, or that no stall refuses it. `takes_request` says which
+    /// kinds of stall do not.
+    pub(crate) fn check_stall(
+        &self,
+        change: &InstanceChange,
+        takes_request: fn(StallKind) -> bool,
+    ) -> Result<(), InstanceRefusal> {
+        if self.stall_kind().is_none_or(takes_request) || change.insistence() == Insistence::Forced
+        {
+            Ok(())
+        } else {
+            Err(InstanceRefusal::stalled())
+        }
+    }
+
     /// Checks that this is the execution that the sender of a request has seen.
     ///
     /// # Errors

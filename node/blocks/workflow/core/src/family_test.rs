@@ -14,10 +14,13 @@ use crate::events::{EventRole, role};
 use crate::family::will_report;
 use crate::limits::MAX_REASON_BYTES;
 use crate::outbox::{MessageOutcome, required_permission};
+use crate::queue::QueueEntry;
 use crate::refusal::InstanceRefusalKind as Kind;
 use crate::requests::{ChangeResponse, InstanceChange, InstanceOperation, TaskResult};
+use crate::rows::InstanceMeta;
 use crate::rows::META_KEY;
 use crate::stage_test::*;
+use crate::stall::StallKind;
 
 #[test]
 fn a_repeated_start_creates_no_second_child_after_a_continue_as_new_or_a_purge() {
@@ -377,7 +380,9 @@ fn the_rows_keep_their_bytes() {
             ..Default::default()
         },
     );
-    stage.update("c", |instance| instance.stall_for_size("large", NOW));
+    stage.update("c", |instance| {
+        instance.stall(&StallKind::PayloadSize.because("large"), NOW)
+    });
     stage.force("c", terminate());
     stage
         .request("a", InstanceOperation::Suspend(Default::default()))
@@ -397,6 +402,34 @@ fn the_rows_keep_their_bytes() {
     );
 }
 
+#[test]
+fn the_fields_of_stalls_and_queues_keep_their_bytes() {
+    let entry = QueueEntry {
+        app: "a".into(),
+        is_turn: true,
+        name: "n".into(),
+        since: 6,
+        count: 7,
+    };
+    let meta = InstanceMeta {
+        inbox_offset: 1,
+        stall_kind: StallKind::Full.into(),
+        stall_retry_at: Some(3),
+        losses: [(4, 5)].into(),
+        queued: vec![entry],
+        ..InstanceMeta::default()
+    };
+
+    let fields: [&[u8]; 5] = [
+        b"\x80\x01\x01",
+        b"\x88\x01\x07",
+        b"\x90\x01\x03",
+        b"\x9a\x01\x04\x08\x04\x10\x05",
+        b"\xa2\x01\x0c\x0a\x01a\x10\x01\x1a\x01n\x20\x06\x28\x07",
+    ];
+    assert_eq!(prost::Message::encode_to_vec(&meta), fields.concat());
+}
+
 /// Does what the stored wake-up and alarm of an instance ask for, and nothing else. `sent` gets
 /// each request.
 fn wake(stage: &mut WorkflowStage, id: &str, sent: &mut Vec<(String, InstanceChange)>) {
@@ -414,7 +447,8 @@ fn wake(stage: &mut WorkflowStage, id: &str, sent: &mut Vec<(String, InstanceCha
     }
     let stored = stage.stored(id);
     if !stored.needs_turn() {
-        let (task, _) = stored.open_activities().next().expect("a wake-up has work");
+        let task = stored.due_activities().find_map(|work| work.task);
+        let task = task.expect("a wake-up has work");
         let result = InstanceChange::new(0, InstanceOperation::Finish(stage.result(id, task)));
         sent.push((id.to_owned(), result.clone()));
         stage.send(id, result).unwrap();

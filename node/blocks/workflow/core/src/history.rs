@@ -27,13 +27,16 @@ pub(crate) struct ExecutionHistory {
     bytes: usize,
     /// The position of each action's event, by its id.
     actions: BTreeMap<i32, usize>,
-    /// The tasks that have a result neither here nor in the inbox.
-    open: BTreeSet<i32>,
+    /// The tasks that have a result neither here nor in the inbox, each with the time of the first
+    /// event of the turn that has scheduled it.
+    open: BTreeMap<i32, Timestamp>,
+    /// The time of the first event of the latest turn.
+    turn_cause: Option<Timestamp>,
     /// The timeouts of waits for events, by the event's uppercase name. The inbox does not change
     /// them.
     timeouts: BTreeSet<(String, i32)>,
     /// The names of the code patches that past turns have recorded, in order.
-    patches: Vec<String>,
+    patches: Arc<Vec<String>>,
 }
 
 impl ExecutionHistory {
@@ -63,7 +66,7 @@ impl ExecutionHistory {
         self.bytes
     }
 
-    pub fn patches(&self) -> &[String] {
+    pub fn patches(&self) -> &Arc<Vec<String>> {
         &self.patches
     }
 
@@ -78,16 +81,19 @@ impl ExecutionHistory {
     }
 
     pub fn is_open(&self, id: i32) -> bool {
-        self.open.contains(&id)
+        self.open.contains_key(&id)
     }
 
     pub fn open_tasks(&self) -> impl Iterator<Item = &HistoryEvent> {
-        self.open.iter().filter_map(|id| self.action(*id))
+        self.open.keys().filter_map(|id| self.action(*id))
     }
 
-    pub fn open_activities(&self) -> impl Iterator<Item = &HistoryEvent> {
-        self.open_tasks()
-            .filter(|task| matches!(task.event_type, Some(EventType::TaskScheduled(_))))
+    /// The open activities, each with the time of the event that has led to it.
+    pub fn open_activities(&self) -> impl Iterator<Item = (&HistoryEvent, Timestamp)> {
+        self.open
+            .iter()
+            .filter_map(|(id, cause)| Some((self.action(*id)?, *cause)))
+            .filter(|(task, _)| matches!(task.event_type, Some(EventType::TaskScheduled(_))))
     }
 
     /// The timers that will fire, each with its id.
@@ -103,18 +109,23 @@ impl ExecutionHistory {
 
     /// Closes a task, and returns whether it was open. This ensures one result for each task.
     pub fn close(&mut self, id: i32) -> bool {
-        self.open.remove(&id)
+        self.open.remove(&id).is_some()
     }
 
     /// Appends an event, and updates all that is derived from the events.
     pub fn push(&mut self, event: HistoryEvent) {
         let role = role(&event);
+        let time = from_wire(event.timestamp);
+        let begins_turn = matches!(event.event_type, Some(EventType::WorkflowStarted(_)));
+        self.turn_cause = (!begins_turn).then(|| self.turn_cause.unwrap_or(time));
+
         if matches!(role, EventRole::Task | EventRole::Message) {
             self.actions.insert(event.event_id, self.events().len());
         }
 
         if role == EventRole::Task {
-            self.open.insert(event.event_id);
+            self.open
+                .insert(event.event_id, self.turn_cause.unwrap_or(time));
             self.timeouts.extend(timeout_key(&event));
         } else if let EventRole::ResultOf(id) = role {
             self.close(id);
@@ -123,20 +134,21 @@ impl ExecutionHistory {
             }
         } else if let Some(EventType::EventRaised(raised)) = &event.event_type {
             self.cancel_oldest_timeout(raised.name.to_uppercase());
-        } else if let Some(EventType::WorkflowStarted(turn)) = &event.event_type {
-            self.patches.extend(
-                turn.version
-                    .iter()
-                    .flat_map(|version| version.patches.clone()),
-            );
+        } else if let Some(EventType::WorkflowStarted(turn)) = &event.event_type
+            && let Some(version) = &turn.version
+        {
+            Arc::make_mut(&mut self.patches).extend_from_slice(&version.patches);
         } else if let Some(EventType::ExecutionCompleted(end)) = &event.event_type {
             // Code that succeeds may have called activities without waiting for them, and those
             // must still run. All other tasks are abandoned.
             let has_succeeded = end.workflow_status() == OrchestrationStatus::Completed;
             self.open = if has_succeeded {
-                self.open_activities().map(|task| task.event_id).collect()
+                let activities = self.open_activities();
+                activities
+                    .map(|(task, cause)| (task.event_id, cause))
+                    .collect()
             } else {
-                BTreeSet::new()
+                BTreeMap::new()
             };
         }
 
@@ -157,18 +169,21 @@ impl ExecutionHistory {
         }
     }
 
-    /// Keeps only the first `length` events, and rebuilds the indexes from them.
-    pub fn truncate(&mut self, length: usize) {
-        let request = Arc::unwrap_or_clone(std::mem::take(&mut self.request));
+    /// Keeps only the first `length` events, rebuilds the indexes from them, and returns the other
+    /// events.
+    pub fn split_off(&mut self, length: usize) -> Vec<HistoryEvent> {
+        let mut request = Arc::unwrap_or_clone(std::mem::take(&mut self.request));
+        let removed = request.past_events.split_off(length);
         *self = Self::new(
             &request.instance_id,
             &request.execution_id.unwrap_or_default(),
             request.propagated_history,
         );
 
-        for event in request.past_events.into_iter().take(length) {
+        for event in request.past_events {
             self.push(event);
         }
+        removed
     }
 
     /// Returns the request for a turn. Drop it before the next change, which would copy the history
@@ -181,14 +196,6 @@ impl ExecutionHistory {
     /// All children, including those that have ended.
     pub fn children(&self) -> BTreeSet<InstanceAddress> {
         self.events().iter().filter_map(child_address).collect()
-    }
-
-    /// The named version that the first turn has chosen.
-    pub fn version(&self) -> Option<&str> {
-        let Some(EventType::WorkflowStarted(turn)) = &self.events().first()?.event_type else {
-            return None;
-        };
-        turn.version.as_ref()?.name.as_deref()
     }
 
     /// Returns the history that a task sees: the events up to its own, or all events if `task` is

@@ -5,9 +5,9 @@
 //! and loads it again.
 //!
 //! Two kinds of reminders keep an instance going: a *wake-up* for each app that it has work for,
-//! and one *alarm* for the next thing that is due without a worker. Messages to other instances
-//! wait in the *outbox*. *Receipts* are the ids of applied requests, by which repeats are
-//! recognised.
+//! and one *alarm* for the next thing that is due without a worker. Work that waits in a long
+//! queue has an *entry* there in place of the wake-up. Messages to other instances wait in the
+//! *outbox*. *Receipts* are the ids of applied requests, by which repeats are recognised.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,15 +15,19 @@ use std::time::Duration;
 
 use callboard_proto::taskhub::history_event::EventType;
 use callboard_proto::taskhub::{self as wire, OrchestrationStatus as Status};
-use callboard_types::Timestamp;
+use callboard_types::{ActorKey, Timestamp};
 use prost::Message;
 
 use crate::events::{NEVER, failure, is_terminal};
 use crate::execution::Execution;
 use crate::family::{target_execution, terminate_children};
 use crate::keys::InstanceKey;
-use crate::limits::{MAX_INBOX_BYTES, MAX_NAME_BYTES, MAX_REASON_BYTES, check_limit};
+use crate::limits::{
+    MAX_INBOX_BYTES, MAX_NAME_BYTES, MAX_QUEUE_ENTRIES, MAX_REASON_BYTES, MAX_UNCOMMITTED_BYTES,
+    MAX_UNCOMMITTED_MESSAGES, check_limit,
+};
 use crate::outbox::{InstanceMessage, InstanceOutbox, MessageOutcome, awaited_app, needs_alarm};
+use crate::queue::{DueWork, QueueEntry};
 use crate::refusal::{InstanceRefusal, InstanceRefusalKind as Kind};
 use crate::requests::{
     ChangeResponse, Insistence, InstanceChange, InstanceOperation, InstanceStart, RetentionTimes,
@@ -31,6 +35,7 @@ use crate::requests::{
 };
 use crate::rows::{self, CorruptInstance, InstanceAddress, InstanceRows, RequestReceipts};
 use crate::scope::InstanceScope;
+use crate::stall::{Stall, StallKind};
 use crate::stored::{InstanceCommit, StoredAlarm, StoredInstance, Uncommitted};
 use crate::{rerun, turn};
 
@@ -39,6 +44,8 @@ use crate::{rerun, turn};
 const MIN_RETENTION: Duration = Duration::from_secs(1);
 /// How long after its purge an instance recognises a start that an outbox repeats.
 const RECEIPTS_TTL: Duration = Duration::from_secs(24 * 3_600);
+/// The memory of a string in a list, besides its text: its header and the smallest allocation.
+const STRING_BYTES: usize = 48;
 
 /// An instance in the memory of its owner.
 #[derive(Debug)]
@@ -106,13 +113,46 @@ impl WorkflowInstance {
         self.uncommitted
     }
 
+    /// Whether the next commit is so large that it must happen before any further change.
+    pub fn must_commit(&self) -> bool {
+        let unstored_bytes = || {
+            self.execution()
+                .map_or(0, |execution| execution.sizes().unstored)
+        };
+        self.uncommitted != Uncommitted::Nothing
+            && (unstored_bytes() >= MAX_UNCOMMITTED_BYTES
+                || self.scope.outbox.changed_count() >= MAX_UNCOMMITTED_MESSAGES)
+    }
+
     /// About how many bytes of memory the instance needs.
     pub fn memory_bytes(&self) -> usize {
-        let events = self.execution().map_or(0, |execution| {
-            execution.history.events().len() + execution.inbox.len()
-        });
-        let encoded = self.execution().map_or(0, Execution::bytes) + self.scope.outbox.bytes();
-        2 * encoded + (events + 2 * self.scope.outbox.count()) * size_of::<wire::HistoryEvent>()
+        let outbox = &self.scope.outbox;
+        let Some(execution) = self.execution() else {
+            return decoded_bytes(outbox.bytes(), 2 * outbox.count(), 0);
+        };
+
+        let Execution { history, start, .. } = execution;
+        let events = history.events().len() + execution.inbox.len() + 2 * outbox.count();
+        let inherited = history.inherited().into_iter().flat_map(|all| &all.chunks);
+        let inherited_events: usize = inherited.map(|chunk| 1 + chunk.raw_events.len()).sum();
+        let strings = history.patches().len() + 2 * start.tags.len() + inherited_events;
+        decoded_bytes(execution.bytes() + outbox.bytes(), events, strings)
+    }
+
+    /// About how many more bytes of memory the instance needs if it takes this response.
+    pub fn response_bytes(&self, response: &wire::WorkflowResponse) -> usize {
+        let known = self
+            .execution()
+            .map_or(0, |execution| execution.history.patches().len());
+        let patches = response
+            .version
+            .as_ref()
+            .map_or(0, |version| version.patches.len());
+        decoded_bytes(
+            response.encoded_len(),
+            response.actions.len(),
+            patches.saturating_sub(known),
+        )
     }
 
     /// Applies a request. Repeating it has no second effect.
@@ -232,17 +272,63 @@ impl WorkflowInstance {
         self.update_execution(now, |execution, scope| execution.finish_task(scope, result));
     }
 
-    /// Stalls the execution, because a turn or an activity is too large for the workers.
-    pub fn stall_for_size(&mut self, description: &str, now: Timestamp) {
-        self.update_execution(now, |execution, _| {
-            execution.stall(now, wire::StalledReason::PayloadSizeExceeded, description)
-        });
+    /// Stalls the execution, because its workers cannot do a turn or an activity.
+    pub fn stall(&mut self, stall: &Stall, now: Timestamp) {
+        self.update_execution(now, |execution, _| execution.stall(now, stall));
     }
 
-    /// Ends a stall if each open activity `fits` the workers of its app. If a turn is due, its
-    /// response decides.
-    pub fn end_stall(&mut self, fits: impl Fn(&str, usize) -> bool) {
-        self.update_execution(self.scope.now, |execution, _| execution.end_stall(fits));
+    /// Ends a stall if the workers `can_run` each open activity, given the size of its request. If
+    /// a turn is due, its response decides.
+    pub fn end_stall(&mut self, now: Timestamp, can_run: impl Fn(&DueWork<'_>, usize) -> bool) {
+        self.update_execution(now, |execution, _| execution.end_stall(now, can_run));
+    }
+
+    /// Records that a worker has ended soon after it got this activity. Too many such losses stall
+    /// the execution.
+    pub fn count_loss(&mut self, task: i32, now: Timestamp) {
+        self.update_execution(now, |execution, _| execution.count_loss(task, now));
+    }
+
+    /// Sets the instance's queue entries. Due work gets one if `is_deferred` returns `true` for it.
+    ///
+    /// The number of entries is limited. Work beyond it keeps its wake-up, and gets an entry when
+    /// older work is done.
+    pub fn defer_work(&mut self, mut is_deferred: impl FnMut(&Execution, &DueWork<'_>) -> bool) {
+        let Some(execution) = &mut self.execution else {
+            return;
+        };
+
+        let mut entries = Vec::<QueueEntry>::new();
+        for work in execution.due_work(&self.scope.key.app) {
+            if !is_deferred(execution, &work) {
+                continue;
+            }
+            if let Some(entry) = entries.iter_mut().find(|entry| entry.covers(&work)) {
+                entry.count += 1;
+            } else if entries.len() < MAX_QUEUE_ENTRIES {
+                entries.push(QueueEntry::new(&work));
+            }
+        }
+
+        if execution.meta.queued != entries {
+            execution.meta.queued = entries;
+            self.uncommitted = self.uncommitted.max(Uncommitted::Bookkeeping);
+        }
+    }
+
+    /// The instance's entries in queues, as of the next commit.
+    pub fn queue_entries(&self) -> &[QueueEntry] {
+        self.execution()
+            .map_or(&[], |execution| &execution.meta.queued)
+    }
+
+    /// Takes the key of a stored queue entry. If the instance does not have that entry, as after a
+    /// restore, the next commit deletes it.
+    pub fn on_dequeue(&mut self, entry: &ActorKey) {
+        let is_outdated = self.stored.note_queue_entry(&self.scope.key, entry);
+        if is_outdated {
+            self.uncommitted = self.uncommitted.max(Uncommitted::Bookkeeping);
+        }
     }
 
     /// Does what is due at `now`, which must not be ahead of the true time.
@@ -321,13 +407,13 @@ impl WorkflowInstance {
             }
         }
 
-        self.uncommitted = self.uncommitted.max(Uncommitted::Deliveries);
+        self.uncommitted = self.uncommitted.max(Uncommitted::Bookkeeping);
     }
 
     /// Returns all changes since the last call as one commit.
     ///
     /// Each commit derives the wake-ups and the alarm from the whole state, so open work always has
-    /// a wake-up.
+    /// a wake-up or a queue entry.
     pub fn commit(&mut self, now: Timestamp) -> InstanceCommit {
         let InstanceScope { key, outbox, .. } = &self.scope;
         let needs_retry = outbox.pending().any(|(target, row)| {
@@ -352,6 +438,9 @@ impl WorkflowInstance {
             &mut commit.ops,
         );
         self.scope.outbox.write(&mut commit.ops);
+        let entries = self.queue_entries().to_vec();
+        self.stored
+            .write_queue_entries(&self.scope.key, entries, &mut commit);
         self.stored
             .write_wake_ups(&self.scope.key, self.wake_ups(), now, &mut commit);
         self.stored.write_alarm(self.alarm(), &mut commit.ops);
@@ -364,15 +453,17 @@ impl WorkflowInstance {
         );
         debug_assert!(
             !self.execution().is_some_and(Execution::needs_turn)
-                || self.stored.wake_ups.contains(&*self.scope.key.app),
-            "a turn that is due has a wake-up"
+                || self.stored.wake_ups.contains(&*self.scope.key.app)
+                || self.queue_entries().iter().any(|entry| entry.is_turn),
+            "a turn that is due has a wake-up or a queue entry"
         );
 
         self.uncommitted = Uncommitted::Nothing;
         commit
     }
 
-    /// Returns the apps that the instance needs in order to make progress.
+    /// Returns the apps that the instance needs in order to make progress, apart from the work that
+    /// waits in queues.
     pub fn wake_ups(&self) -> BTreeSet<String> {
         let InstanceScope { key, outbox, .. } = &self.scope;
         let mut apps: BTreeSet<&str> = outbox
@@ -380,10 +471,12 @@ impl WorkflowInstance {
             .filter_map(|(target, row)| awaited_app(&key.app, target, row))
             .collect();
         if let Some(execution) = &self.execution {
-            if execution.needs_turn() {
-                apps.insert(&*key.app);
-            }
-            apps.extend(execution.open_activities().map(|(_, app)| app));
+            let is_queued = |work: &DueWork<'_>| {
+                let mut entries = execution.meta.queued.iter();
+                entries.any(|entry| entry.covers(work))
+            };
+            let unqueued = execution.due_work(&key.app).filter(|work| !is_queued(work));
+            apps.extend(unqueued.map(|work| work.app));
         }
         apps.into_iter().map(str::to_owned).collect()
     }
@@ -394,12 +487,11 @@ impl WorkflowInstance {
             .execution()
             .and_then(|execution| execution.history.open_timers().min())
             .map(|(due, _)| due);
-        let start = self
-            .execution()
-            .and_then(|execution| execution.meta.starts_at)
-            .map(Timestamp);
+        let meta = self.execution().map(|execution| &execution.meta);
+        let start = meta.and_then(|meta| meta.starts_at).map(Timestamp);
+        let stall_retry = meta.and_then(|meta| meta.stall_retry_at).map(Timestamp);
 
-        [timer, start, self.purge_time(), self.retry_at]
+        [timer, start, stall_retry, self.purge_time(), self.retry_at]
             .into_iter()
             .flatten()
             .min()
@@ -519,7 +611,11 @@ impl WorkflowInstance {
         signal: EventType,
     ) -> Result<(), InstanceRefusal> {
         let execution = target_execution(&mut self.execution, change)?;
-        let has_effect = execution.signal(&self.scope, signal)?;
+        execution.check_stall(change, StallKind::takes_signals)?;
+
+        let is_resumption = matches!(signal, EventType::ExecutionResumed(_));
+        let mut has_effect = execution.signal(&self.scope, signal)?;
+        has_effect |= is_resumption && execution.retry_crashing_activities();
         if has_effect {
             self.receipts.add(change.id);
             self.uncommitted = Uncommitted::Step;
@@ -540,6 +636,8 @@ impl WorkflowInstance {
         .map_err(|over| Kind::Invalid.because(over))?;
 
         let execution = target_execution(&mut self.execution, change)?;
+        execution.check_stall(change, StallKind::takes_termination)?;
+
         let is_running = !is_terminal(execution.status());
         // A child that has ended passes the termination on, because its own children may run.
         if !is_running && (change.parent_execution.is_none() || execution.children().is_empty()) {
@@ -598,4 +696,11 @@ impl WorkflowInstance {
         }
         self.uncommitted = Uncommitted::Step;
     }
+}
+
+/// Estimates the memory of messages with this encoded size, and these numbers of events and of
+/// strings in lists. The instance holds their contents twice: decoded, and on the way to the log or
+/// a worker.
+fn decoded_bytes(encoded: usize, events: usize, strings: usize) -> usize {
+    2 * (encoded + strings * STRING_BYTES) + events * size_of::<wire::HistoryEvent>()
 }

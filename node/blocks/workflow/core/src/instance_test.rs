@@ -11,7 +11,7 @@ use callboard_types::Timestamp;
 use crate::description::WaitReason;
 use crate::events::{NEVER, event, from_wire, to_wire};
 use crate::instance::WorkflowInstance;
-use crate::limits::{MAX_APPS, MAX_INBOX_EVENTS, MAX_INSTANCE_BYTES, MAX_OPEN_TASKS};
+use crate::limits::{MAX_INBOX_EVENTS, MAX_OPEN_TASKS};
 use crate::notes::ExecutionSpan;
 use crate::refusal::InstanceRefusalKind as Kind;
 use crate::requests::{
@@ -20,6 +20,7 @@ use crate::requests::{
 use crate::rerun;
 use crate::rows::{HISTORY, INBOX, InstanceRows, META_KEY, row_key};
 use crate::stage_test::*;
+use crate::stall::StallKind;
 
 const SOON: Timestamp = Timestamp::from_secs(2_000);
 const LATER: Timestamp = Timestamp::from_secs(3_000);
@@ -242,7 +243,7 @@ fn tasks_are_below_the_span_of_their_execution_and_the_next_one_has_its_own_trac
     let mut stage = WorkflowStage::new();
     let context = wire::TraceContext {
         trace_parent: format!("00-{:032x}-{:016x}-01", 5, 6),
-        trace_state: None,
+        ..Default::default()
     };
     stage
         .request(
@@ -335,9 +336,11 @@ fn another_app_replaces_only_an_ended_instance_of_the_workflow_that_it_may_start
 fn the_stall_of_an_activity_ends_when_it_fits_and_that_of_a_turn_does_not() {
     let mut stage = WorkflowStage::after_first_turn(vec![activity(0)]);
     let status_with = |stage: &mut WorkflowStage, limit: usize| {
-        stage.update("a", |instance| instance.stall_for_size("large", NOW));
         stage.update("a", |instance| {
-            instance.end_stall(|_, bytes| bytes <= limit)
+            instance.stall(&StallKind::PayloadSize.because("large"), NOW)
+        });
+        stage.update("a", |instance| {
+            instance.end_stall(NOW, |_, bytes| bytes <= limit)
         });
         stage.stored("a").status()
     };
@@ -390,7 +393,7 @@ fn code_that_does_not_fit_stalls_once_and_loses_nothing() {
 
         stage.respond("a", patched(&["p", "r"], vec![activity(1)]));
         assert_eq!(stage.stored("a").status(), Status::Running);
-        assert_eq!(stage.stored("a").history.patches(), ["p", "r"]);
+        assert_eq!(**stage.stored("a").history.patches(), ["p", "r"]);
         stage.finish("a", 1);
         stage.respond("a", unfit);
         stage.force("a", terminate());
@@ -399,61 +402,116 @@ fn code_that_does_not_fit_stalls_once_and_loses_nothing() {
 }
 
 #[test]
-fn an_answer_that_is_invalid_or_too_large_fails_the_instance_and_sends_nothing() {
-    let huge = wire::ScheduleTaskAction {
-        input: Some("x".repeat(MAX_INSTANCE_BYTES)),
+fn a_response_that_is_invalid_fails_the_instance_and_sends_nothing() {
+    let without_kind = WorkflowAction {
+        id: 1,
         ..Default::default()
     };
-    for (mut actions, error_type) in [
-        (
-            vec![activity(1), timer(1, SOON, None)],
-            "InvalidWorkflowAction",
-        ),
-        (vec![activity(-1)], "InvalidWorkflowAction"),
-        (
-            vec![WorkflowAction {
-                id: 1,
-                ..Default::default()
-            }],
-            "InvalidWorkflowAction",
-        ),
-        (
-            vec![action(
-                1,
-                Action::CreateDetachedWorkflow(Default::default()),
-            )],
-            "InvalidWorkflowAction",
-        ),
-        (vec![end(Status::Pending)], "InvalidWorkflowAction"),
-        (
-            vec![action(1, Action::ScheduleTask(huge))],
-            "WorkflowLimitExceeded",
-        ),
-        (
-            (1..=MAX_OPEN_TASKS as i32).map(activity).collect(),
-            "WorkflowLimitExceeded",
-        ),
-        (
-            (1..=MAX_APPS as i32)
-                .map(|id| routed_to(&format!("app{id}"), activity(id)))
-                .collect(),
-            "WorkflowLimitExceeded",
-        ),
+    for mut actions in [
+        vec![activity(1), timer(1, SOON, None)],
+        vec![activity(-1)],
+        vec![without_kind],
+        vec![action(
+            1,
+            Action::CreateDetachedWorkflow(Default::default()),
+        )],
+        vec![end(Status::Pending)],
     ] {
         actions.push(child(0, "c"));
         let stage = WorkflowStage::after_first_turn(actions);
-        assert_eq!(
-            stage
-                .stored("a")
-                .state()
-                .failure_details
-                .unwrap()
-                .error_type,
-            error_type
-        );
+        let failure = stage.stored("a").state().failure_details.unwrap();
+        assert_eq!(failure.error_type, "InvalidWorkflowAction");
         assert_eq!(stage.outline("a"), "WS ES EC |");
         assert_eq!(stage.tables.reminder_rows().count(), 0);
     }
+}
+
+#[test]
+fn work_in_a_queue_has_an_entry_in_place_of_its_wake_up() {
+    let mut stage = WorkflowStage::after_first_turn(vec![
+        activity(0),
+        activity(1),
+        routed_to("bank", activity(2)),
+    ]);
+    let defer_for = |stage: &mut WorkflowStage, app: &str| {
+        stage.update("a", |instance| {
+            instance.defer_work(|_, work| work.app == app)
+        });
+    };
+
+    defer_for(&mut stage, "shop");
+    assert_eq!(stage.wake_ups("a"), ["bank"]);
+    assert_eq!(stage.queued(), [("pay".to_owned(), 2)]);
+
+    // The entry is for the activities. The turn that a result makes due needs a wake-up.
+    stage.memory.clear();
+    let result = TaskResult {
+        app: "bank".into(),
+        ..stage.result("a", 2)
+    };
+    stage
+        .request("a", InstanceOperation::Finish(result))
+        .unwrap();
+    assert_eq!(stage.wake_ups("a"), ["shop"]);
+
+    defer_for(&mut stage, "shop");
+    assert!(stage.wake_ups("a").is_empty());
+    assert_eq!(stage.queued().len(), 2);
+
+    stage.memory.clear();
+    stage.force("a", purge());
+    assert!(stage.is_empty());
+}
+
+#[test]
+fn an_activity_is_as_old_as_the_event_that_has_led_to_it() {
+    let mut stage = WorkflowStage::new();
+    stage.instance("a").begin_turn(SOON).unwrap();
+    let response = patched(&[], vec![activity(0)]);
+    stage.update("a", |instance| instance.finish_turn(response, LATER));
+
+    let stored = stage.stored("a");
+    assert_eq!(stored.due_activities().next().unwrap().since, NOW);
+}
+
+#[test]
+fn the_state_has_the_named_version_and_the_result_of_a_child_comes_from_its_app() {
+    let mut stage = WorkflowStage::new();
+    stage.respond("a", patched(&[], vec![routed_to("bank", child(0, "c"))]));
+    let stored = stage.stored("a");
+    let rows = stored
+        .meta
+        .state_keys()
+        .into_iter()
+        .map(|key| stage.rows("a")[&key].clone());
+    let from_rows = stored.meta.state_from(&Vec::from_iter(rows)).unwrap();
+    assert_eq!(from_rows, stored.state());
+    assert_eq!(from_rows.version.as_deref(), Some("v1"));
+
+    let result = TaskResult {
+        app: "bank".into(),
+        child_id: Some("c".into()),
+        ..stage.result("a", 0)
+    };
+    stage
+        .request("a", InstanceOperation::Finish(result))
+        .unwrap();
+    let router = stage.describe("a").inbox[0].router.clone().unwrap();
+    assert_eq!(
+        [&*router.source_app_id, router.target_app_id()],
+        ["bank", "shop"]
+    );
+}
+
+#[test]
+fn patches_count_with_the_memory_that_they_need_when_decoded() {
+    let mut stage = WorkflowStage::new();
+    let response = patched(&[""; 100_000], Vec::new());
+    let decoded = 100_000 * size_of::<String>();
+    assert!(stage.instance("a").response_bytes(&response) > decoded);
+
+    stage.respond("a", response);
+    assert!(stage.instance("a").memory_bytes() > 2 * decoded);
 }
 
 #[test]

@@ -9,6 +9,7 @@
 //!   requests      the requests of clients, workers and other instances; `refusal` has their errors
 //!   instance      one id: takes requests, and decides what to commit and when to wake up
 //!   execution     one run, from its start to its end: inbox, results, stalls
+//!   stall         why an execution cannot go on
 //!   turn          gives the inbox to a worker, and takes its response (with `worker_response`)
 //!   actions       the event and the message for each action of a worker
 //!   scope         the state that all executions of an instance share
@@ -17,11 +18,13 @@
 //!   family        distinguishes a child from an unrelated instance, and terminates children
 //!   rows, stored  the bytes on disk, and the operations that bring them up to date
 //!   keys, index   the keys of the rows, the wake-ups and the search entries
+//!   queue         the entries of work that waits on disk
 //!   corruption    the mark of an instance whose rows cannot be loaded
 //!   attempts      the tasks of a history, each with its retries
 //!   rerun         the history of a copy that repeats a task
 //!   description   what an instance waits for
 //!   notes         records from which spans and metrics are made
+//!   sdk_errors    recognises the failures that another worker may not have
 //!   workers       which worker gets which work
 //! ```
 //!
@@ -31,13 +34,16 @@
 //!
 //! # Guarantees
 //!
-//! - Open work of an instance always has a wake-up or an alarm (`instance.rs`, `commit`).
+//! - Open work of an instance always has a wake-up, a queue entry or an alarm (`instance.rs`,
+//!   `commit`).
 //! - A task has one result, from the app that has got it; a timer is never early; terminate needs
 //!   no worker (`execution.rs`, `finish_task`, `pass_time`, `terminate`).
 //! - A termination catches up with children that start children (`outbox.rs`, `take_ready`;
 //!   `node/blocks/workflow/server/src/owner/flights.rs`, `deliver`).
 //! - A response without a token fits its item; a limit of concurrency holds for all nodes of an app
 //!   (`workers/{table,concurrency}.rs`).
+//! - A worker gets about as many activities as it runs; one that crashes it runs alone
+//!   (`workers/{window,isolation}.rs`).
 //! - An instance keeps its limits; no app takes all the memory for instances (`limits.rs`;
 //!   `node/blocks/workflow/server/src/owner/memory.rs`).
 
@@ -55,14 +61,17 @@ pub mod keys;
 pub mod limits;
 pub mod notes;
 pub mod outbox;
+pub mod queue;
 pub mod refusal;
 pub mod requests;
 pub mod rerun;
 pub mod rows;
 mod scope;
+pub mod sdk_errors;
+pub mod stall;
 pub mod stored;
 mod turn;
-mod worker_response;
+pub mod worker_response;
 pub mod workers;
 
 #[cfg(test)]
@@ -73,3 +82,5 @@ mod family_test;
 mod instance_test;
 #[cfg(test)]
 mod stage_test;
+#[cfg(test)]
+mod stall_test;

@@ -80,6 +80,7 @@ impl ExecutionSpan {
         Some(TraceContext {
             trace_parent: traceparent(trace, span),
             trace_state,
+            ..TraceContext::default()
         })
     }
 
@@ -90,7 +91,7 @@ impl ExecutionSpan {
         let span = trace as u64;
         start.parent_trace_context = Some(TraceContext {
             trace_parent: traceparent(trace, span),
-            trace_state: None,
+            ..TraceContext::default()
         });
         start.workflow_span_id = Some(format!("{span:016x}"));
     }

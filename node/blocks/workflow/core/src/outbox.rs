@@ -113,6 +113,20 @@ impl InstanceOutbox {
         self.bytes
     }
 
+    /// The number of rows that the next commit writes or deletes.
+    pub fn changed_count(&self) -> usize {
+        self.changed.len()
+    }
+
+    /// The size of the rows that the next commit writes.
+    pub fn unstored_bytes(&self) -> usize {
+        let changed = self
+            .changed
+            .iter()
+            .filter_map(|number| self.rows.get(number));
+        changed.map(|queued| queued.row.encoded_len()).sum()
+    }
+
     pub fn push(&mut self, row: OutboxRow) {
         let number = self.next_number;
         let remaining_targets = row.targets.len();

@@ -34,7 +34,7 @@ pub enum InstanceRefusalKind {
     AlreadyExists = 3,
     /// The instance has not ended.
     NotCompleted = 4,
-    /// The instance is stalled, because no worker can replay it, and takes only forced requests.
+    /// The instance is stalled in a way that lets it take this request only by force.
     Stalled = 5,
     /// The inbox or the owner's memory is full. The caller may try again.
     Busy = 6,

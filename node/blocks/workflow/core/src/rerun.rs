@@ -256,8 +256,8 @@ pub(crate) fn begin(
         .map(|task| task.event_id)
         .collect();
     let now = scope.now;
-    let reserved_bytes = execution.inbox_bytes;
-    let mut recorder = ActionRecorder::new(scope, &mut execution.history, now, reserved_bytes);
+    let bytes = execution.sizes();
+    let mut recorder = ActionRecorder::new(scope, &mut execution.history, now, bytes);
     let launched = open
         .into_iter()
         .try_for_each(|id| recorder.launch(id))

@@ -19,10 +19,12 @@ use callboard_proto::taskhub::{
 use callboard_types::Timestamp;
 use prost::Message;
 
-use crate::events::{as_start, is_terminal, to_wire};
+use crate::events::{as_start, is_terminal, named_version, to_wire};
 use crate::index::IndexEntry;
-use crate::limits::MAX_RECEIPTS;
+use crate::limits::{MAX_RECEIPTS, MAX_REWRITE_BYTES};
+use crate::queue::QueueEntry;
 use crate::requests::{InstanceChange, RetentionTimes};
+use crate::stall::StallKind;
 
 /// The key of the [`InstanceMeta`].
 pub const META_KEY: &str = "meta";
@@ -90,6 +92,21 @@ pub struct InstanceMeta {
     /// How many rows the history has.
     #[prost(uint64, tag = "15")]
     pub history_rows: u64,
+    /// How many leading events of the inbox's rows have moved into the history.
+    #[prost(uint64, tag = "16")]
+    pub inbox_offset: u64,
+    /// The kind of the latest stall.
+    #[prost(enumeration = "StallKind", tag = "17")]
+    pub stall_kind: i32,
+    /// When stalled work is tried again, even if the workers have not changed.
+    #[prost(int64, optional, tag = "18")]
+    pub stall_retry_at: Option<i64>,
+    /// For each open activity, how often its worker has ended soon after it got it.
+    #[prost(btree_map = "int32, uint32", tag = "19")]
+    pub losses: BTreeMap<i32, u32>,
+    /// The work that waits in queues on disk.
+    #[prost(message, repeated, tag = "20")]
+    pub queued: Vec<QueueEntry>,
 }
 
 impl InstanceMeta {
@@ -123,14 +140,20 @@ impl InstanceMeta {
             .iter()
             .map(|row| decode(row).ok())
             .collect::<Option<_>>()?;
-        let start = lists.last()?.events.iter().find_map(as_start)?;
-        let state = self.state(start, lists.first()?.events.last());
+        let first_events = &lists.last()?.events;
+        let start = first_events.iter().find_map(as_start)?;
+        let state = self.state(
+            start,
+            named_version(first_events),
+            lists.first()?.events.last(),
+        );
         (state.execution_id.as_ref() == Some(&self.execution_id)).then_some(state)
     }
 
     pub(crate) fn state(
         &self,
         start: &ExecutionStartedEvent,
+        named_version: Option<&str>,
         last: Option<&HistoryEvent>,
     ) -> WorkflowState {
         let last = last.and_then(|event| event.event_type.as_ref());
@@ -149,7 +172,10 @@ impl InstanceMeta {
             instance_id: instance.instance_id,
             execution_id: instance.execution_id,
             name: self.name.clone(),
-            version: start.version.clone(),
+            version: named_version
+                .filter(|name| !name.is_empty())
+                .or(start.version.as_deref())
+                .map(str::to_owned),
             workflow_status: self.status,
             scheduled_start_timestamp: start.scheduled_start_timestamp,
             created_timestamp: Some(time(self.created)),
@@ -173,6 +199,30 @@ pub(crate) struct EventList {
     /// The events, oldest first.
     #[prost(message, repeated, tag = "1")]
     pub events: Vec<HistoryEvent>,
+}
+
+/// How the stored events of a history or an inbox are divided into rows.
+#[derive(Debug, Default)]
+pub(crate) struct EventRows {
+    /// How many leading events are stored. With 0, the next commit replaces all rows.
+    pub stored_events: usize,
+    /// The number of events and of bytes in each row.
+    pub sizes: Vec<(usize, usize)>,
+}
+
+impl EventRows {
+    /// Forgets the last rows, so that the next commit writes their events again, as one row.
+    pub fn reopen_last_rows(&mut self) {
+        let mut budget = MAX_REWRITE_BYTES;
+        while let Some(&(events, bytes)) = self.sizes.last()
+            && bytes <= budget
+            && events <= self.stored_events
+        {
+            self.sizes.pop();
+            self.stored_events -= events;
+            budget -= bytes;
+        }
+    }
 }
 
 /// One request for one or more other instances.
@@ -238,15 +288,22 @@ pub(crate) fn numbered_rows<'a>(
 pub(crate) fn decode_events(
     rows: &InstanceRows,
     prefix: &str,
-) -> Result<Vec<HistoryEvent>, CorruptInstance> {
+) -> Result<(Vec<HistoryEvent>, EventRows), CorruptInstance> {
     let mut events = Vec::new();
+    let mut sizes = Vec::new();
     for number in 0..numbered_rows(rows, prefix).count() as u64 {
         let row = rows.get(&row_key(prefix, number)).ok_or(CorruptInstance)?;
         let list: EventList = decode(row)?;
         if list.events.is_empty() {
             return Err(CorruptInstance);
         }
+        sizes.push((list.events.len(), row.len()));
         events.extend(list.events);
     }
-    Ok(events)
+
+    let layout = EventRows {
+        stored_events: events.len(),
+        sizes,
+    };
+    Ok((events, layout))
 }

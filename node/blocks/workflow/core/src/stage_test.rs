@@ -17,6 +17,7 @@ use crate::execution::Execution;
 use crate::instance::WorkflowInstance;
 use crate::keys::{InstanceKey, WorkflowApp};
 use crate::outbox::{InstanceMessage, MessageOutcome};
+use crate::queue::{QueuedItems, WorkQueueName};
 use crate::refusal::InstanceRefusal;
 use crate::requests::{
     ChangeResponse, Insistence, InstanceChange, InstanceOperation, InstanceStart, TaskResult,
@@ -260,6 +261,15 @@ impl WorkflowStage {
                 )
             })
             .collect()
+    }
+
+    /// Returns the name of the queue and the number of items of each stored queue entry.
+    pub fn queued(&self) -> Vec<(String, u32)> {
+        let entries = self.tables.state_rows().filter_map(|(actor, ..)| {
+            let name = WorkQueueName::from_key(actor)?.name.to_string();
+            Some((name, QueuedItems::from_key(actor)?.count))
+        });
+        entries.collect()
     }
 
     pub fn is_empty(&self) -> bool {

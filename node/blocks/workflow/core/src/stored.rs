@@ -3,7 +3,7 @@
 //! A commit is the difference between the instance in memory and what is stored. No transition
 //! writes a row or sets a reminder by itself, so none can forget one. The reminders are the
 //! *alarm*, for the next thing that is due, and a *wake-up* for each app that the instance has work
-//! for.
+//! for, unless that work has an entry in a queue.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,8 +17,9 @@ use crate::execution::Execution;
 use crate::index::{self, IndexEntry};
 use crate::keys::{InstanceKey, put_reminder};
 use crate::notes::ExecutionNote;
+use crate::queue::{QueueEntry, delete_entry, put_entry};
 use crate::rows::{
-    EventList, HISTORY, INBOX, InstanceRows, META_KEY, PROPAGATED_KEY, RECEIPTS_KEY,
+    EventList, EventRows, HISTORY, INBOX, InstanceRows, META_KEY, PROPAGATED_KEY, RECEIPTS_KEY,
     RequestReceipts, numbered_rows, row_key,
 };
 
@@ -26,17 +27,20 @@ use crate::rows::{
 const ALARM: &str = "alarm";
 /// The delay of a wake-up. Most work ends within this time, so its wake-up never fires.
 const WAKE_UP_DELAY: Duration = Duration::from_millis(500);
-/// The number of rows at which a history or an inbox is compacted into one. A purge can then name
-/// all rows in one command.
-const MAX_EVENT_ROWS: u64 = 768;
+/// The number of rows at which the last rows of a history or an inbox are merged. A purge can then
+/// name all rows in one command.
+const MAX_EVENT_ROWS: usize = 768;
+/// How many outdated queue entries one commit deletes. Further ones are found again.
+const MAX_ORPHANS: usize = 8;
 
 /// The kind of changes that wait for the next commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Uncommitted {
     /// The store is up to date.
     Nothing,
-    /// Only outcomes of messages. If they are lost, the messages are sent again.
-    Deliveries,
+    /// Only outcomes of messages, and entries in queues. If they are lost, the messages are sent
+    /// again, and the work is found by its former entry or wake-up.
+    Bookkeeping,
     /// A step of the instance. No activity, message or response may leave before the commit.
     Step,
 }
@@ -46,7 +50,7 @@ pub enum Uncommitted {
 pub struct InstanceCommit {
     /// The operations on the instance's own key.
     pub ops: Vec<ActorOp>,
-    /// Its entries in the index, and its wake-ups.
+    /// Its entries in the index and in queues, and its wake-ups.
     pub companions: Vec<(ActorKey, ActorOp)>,
     /// Notes for spans and metrics. They are valid once the entry is applied.
     pub notes: Vec<ExecutionNote>,
@@ -66,8 +70,11 @@ pub(crate) enum StoredAlarm {
 pub(crate) struct StoredInstance {
     /// The stored index entry, or `None` if there is no meta row.
     index: Option<IndexEntry>,
-    history_rows: u64,
-    inbox_rows: u64,
+    history_rows: usize,
+    inbox_rows: usize,
+    queued: Vec<QueueEntry>,
+    /// The keys of stored queue entries that the meta row does not have.
+    orphans: Vec<ActorKey>,
     /// The execution whose propagated history is stored.
     propagated_execution: Option<String>,
     receipts: RequestReceipts,
@@ -85,8 +92,9 @@ impl StoredInstance {
     ) -> Self {
         Self {
             index: execution.map(|execution| execution.meta.index_entry()),
-            history_rows: numbered_rows(rows, HISTORY).count() as u64,
-            inbox_rows: numbered_rows(rows, INBOX).count() as u64,
+            history_rows: numbered_rows(rows, HISTORY).count(),
+            inbox_rows: numbered_rows(rows, INBOX).count(),
+            queued: execution.map_or_else(Vec::new, |execution| execution.meta.queued.clone()),
             propagated_execution: if rows.contains_key(PROPAGATED_KEY) {
                 execution.map(|current| current.id().to_owned())
             } else {
@@ -96,6 +104,35 @@ impl StoredInstance {
             receipts_may_expire: execution.is_none(),
             ..Self::default()
         }
+    }
+
+    /// Notes a queue entry that a scan has found. Returns whether it is outdated, so that the next
+    /// commit must delete it.
+    pub fn note_queue_entry(&mut self, key: &InstanceKey, found: &ActorKey) -> bool {
+        let is_current = |entry: &QueueEntry| entry.companion_key(key) == *found;
+        let is_orphan = !self.queued.iter().any(is_current) && self.orphans.len() < MAX_ORPHANS;
+        if is_orphan {
+            self.orphans.push(found.clone());
+        }
+        is_orphan
+    }
+
+    pub fn write_queue_entries(
+        &mut self,
+        key: &InstanceKey,
+        entries: Vec<QueueEntry>,
+        commit: &mut InstanceCommit,
+    ) {
+        let removed = self.queued.iter().filter(|old| !entries.contains(old));
+        let removed = removed.map(|entry| entry.companion_key(key));
+        let added = entries.iter().filter(|new| !self.queued.contains(new));
+        let added = added.map(|entry| entry.companion_key(key));
+
+        let deletes = self.orphans.drain(..).chain(removed).map(delete_entry);
+        commit
+            .companions
+            .extend(deletes.chain(added.map(put_entry)));
+        self.queued = entries;
     }
 
     pub fn write_execution(
@@ -123,23 +160,24 @@ impl StoredInstance {
             write_events(
                 HISTORY,
                 execution.history.events(),
-                &mut execution.stored_history,
+                &mut execution.history_rows,
                 &mut self.history_rows,
                 ops,
             );
             write_events(
                 INBOX,
                 &execution.inbox,
-                &mut execution.stored_inbox,
+                &mut execution.inbox_rows,
                 &mut self.inbox_rows,
                 ops,
             );
-            execution.meta.history_rows = self.history_rows;
+            execution.meta.history_rows = self.history_rows as u64;
             ops.push(upsert(META_KEY, &execution.meta, None));
         } else {
             // Writing no events deletes all their rows.
-            write_events(HISTORY, &[], &mut 0, &mut self.history_rows, ops);
-            write_events(INBOX, &[], &mut 0, &mut self.inbox_rows, ops);
+            let no_rows = &mut EventRows::default();
+            write_events(HISTORY, &[], no_rows, &mut self.history_rows, ops);
+            write_events(INBOX, &[], no_rows, &mut self.inbox_rows, ops);
             ops.push(delete(META_KEY));
         }
 
@@ -201,38 +239,44 @@ impl StoredInstance {
     }
 }
 
-/// Adds one row with the events after the first `stored_events`, and updates both counts. If none
-/// is stored, or there are too many rows, one row with all events replaces the others.
+/// Adds one row with the events that `rows` does not have, and deletes the rows that it replaces.
+/// `row_count` is the number of rows in the store.
 fn write_events(
     prefix: &str,
     events: &[HistoryEvent],
-    stored_events: &mut usize,
-    row_count: &mut u64,
+    rows: &mut EventRows,
+    row_count: &mut usize,
     ops: &mut Vec<ActorOp>,
 ) {
     debug_assert!(
-        *stored_events <= events.len(),
+        rows.stored_events <= events.len(),
         "the stored events are a prefix of those in memory"
     );
 
-    let former_rows = *row_count;
-    if *stored_events == 0 || (*row_count >= MAX_EVENT_ROWS && *stored_events < events.len()) {
-        *stored_events = 0;
-        *row_count = 0;
+    if rows.stored_events == 0 {
+        rows.sizes.clear();
     }
 
-    if *stored_events < events.len() {
+    if rows.stored_events < events.len() {
+        if rows.sizes.len() >= MAX_EVENT_ROWS {
+            rows.reopen_last_rows();
+        }
+
+        let list = EventList {
+            events: events[rows.stored_events..].to_vec(),
+        };
         ops.push(upsert(
-            row_key(prefix, *row_count),
-            &EventList {
-                events: events[*stored_events..].to_vec(),
-            },
+            row_key(prefix, rows.sizes.len() as u64),
+            &list,
             None,
         ));
-        *stored_events = events.len();
-        *row_count += 1;
+        rows.sizes.push((list.events.len(), list.encoded_len()));
+        rows.stored_events = events.len();
     }
-    ops.extend((*row_count..former_rows).map(|number| delete(row_key(prefix, number))));
+
+    let replaced = rows.sizes.len()..*row_count;
+    ops.extend(replaced.map(|number| delete(row_key(prefix, number as u64))));
+    *row_count = rows.sizes.len();
 }
 
 fn upsert(key: impl Into<String>, row: &impl Message, expires_at: Option<Timestamp>) -> ActorOp {

@@ -4,7 +4,9 @@
 //! A replay has no effect, so a turn may begin before its events are durable, and may be abandoned
 //! at any time.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use callboard_proto::taskhub::history_event::EventType;
 use callboard_proto::taskhub::{self as wire, OrchestrationStatus as Status};
@@ -13,19 +15,33 @@ use prost::Message;
 
 use crate::actions::{ActionRecorder, ExecutionFault};
 use crate::events::{
-    EventRole, event, from_wire, is_suspended_after, is_terminal, role, truncate_causes,
+    EventRole, event, failure, from_wire, is_suspended_after, is_terminal, named_version, role,
+    truncate_causes,
 };
 use crate::execution::Execution;
-use crate::limits::{MAX_EVENTS, MAX_INSTANCE_BYTES, check_limit};
+use crate::limits::{MAX_EVENTS, MAX_STATUS_BYTES, check_limit};
 use crate::notes::{ExecutionSpan, NoteSubject};
 use crate::rows::InstanceMeta;
 use crate::scope::InstanceScope;
-use crate::worker_response::{take_completion, version_conflict};
+use crate::stall::{Stall, StallKind};
+use crate::worker_response::{ResponseFit, response_fit, take_completion};
 
-/// Begins a turn with all events of the inbox, and returns the request for the worker.
+/// The delay before a turn is repeated that has exceeded a limit while messages were undelivered.
+const OUTBOX_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// What is left to do after the actions of a turn are in the history.
+struct RecordedActions {
+    /// The action that ends or continues the execution, with its id.
+    completion: Option<(i32, wire::CompleteWorkflowAction)>,
+    /// The tasks that fail at once.
+    unreachable: Vec<(i32, wire::TaskFailureDetails)>,
+}
+
+/// Begins a turn with the events of the inbox, and returns the request for the worker.
 pub(crate) fn begin(execution: &mut Execution, now: Timestamp) -> Arc<wire::WorkflowRequest> {
     let time = execution.tick(now);
-    execution.turn = Some((time, execution.inbox.len()));
+    let count = execution.events_for_turn();
+    execution.turn = Some((time, count));
 
     let started = event(
         time,
@@ -34,7 +50,7 @@ pub(crate) fn begin(execution: &mut Execution, now: Timestamp) -> Arc<wire::Work
     execution.history.request(
         [started]
             .into_iter()
-            .chain(execution.inbox.iter().cloned())
+            .chain(execution.inbox[..count].iter().cloned())
             .collect(),
     )
 }
@@ -49,51 +65,67 @@ pub(crate) fn finish(
         return false;
     };
 
-    let conflict = version_conflict(
-        execution.history.version(),
-        execution.history.patches(),
+    let history = &execution.history;
+    let fit = response_fit(
+        named_version(history.events()),
+        history.patches(),
         &response,
     );
-    if let Some((reason, description)) = conflict {
-        return execution.stall(scope.now, reason, &description);
+    if let ResponseFit::Conflicts(stall) = fit {
+        return execution.stall(scope.now, &stall);
     }
 
     let mut version = response.version.take().unwrap_or_default();
     // Record only the patches that are new in this turn.
-    version.patches.drain(..execution.history.patches().len());
-    let bytes = execution.bytes() + version.encoded_len();
-    if let Err(over) = check_limit("bytes in its history", bytes, MAX_INSTANCE_BYTES) {
-        execution.fail(scope, &over.into());
-        return true;
-    }
+    version.patches.drain(..history.patches().len());
+    let version = (version.encoded_len() > 0).then_some(version);
+    let moved = execution.move_inbox_to_history(time, version, events_given);
+    let length_before_actions = execution.history.events().len();
 
-    execution.move_inbox_to_history(
-        time,
-        (version.encoded_len() > 0).then_some(version),
-        events_given,
-    );
+    match record_actions(execution, scope, response) {
+        Ok(actions) => {
+            record_progress(execution, scope, time);
+            conclude(execution, scope, actions);
+        }
+        Err(ExecutionFault::Limit(over)) => {
+            execution.undo_move(moved);
+            // The outbox counts against the limits, and it empties by itself.
+            let is_sending = scope.outbox.count() > 0;
+            let stall = Stall {
+                retry_at: is_sending.then(|| scope.now.saturating_add(OUTBOX_RETRY_DELAY)),
+                ..Stall::over_limit(StallKind::Limit, &over)
+            };
+            return execution.stall(scope.now, &stall);
+        }
+        Err(fault @ ExecutionFault::Invalid(..)) => {
+            execution.history.split_off(length_before_actions);
+            record_progress(execution, scope, time);
+            execution.fail(scope, failure("InvalidWorkflowAction", fault));
+        }
+    }
+    true
+}
+
+/// Records that a worker has run the turn that began at `time`. That ends a stall.
+fn record_progress(execution: &mut Execution, scope: &mut InstanceScope, time: Timestamp) {
     if execution.meta.first_turn.is_none() {
         execution.meta.first_turn = Some(time.0);
         let due = from_wire(execution.start.scheduled_start_timestamp)
             .max(Timestamp(execution.meta.created));
         execution.record_note(scope, due, NoteSubject::Scheduling);
     }
-    execution.refresh_status();
 
-    let length_before_actions = execution.history.events().len();
-    if let Err(fault) = apply_actions(execution, scope, response) {
-        execution.history.truncate(length_before_actions);
-        execution.fail(scope, &fault);
-    }
-    true
+    execution.meta.needs_turn = false;
+    execution.clear_stall(scope.now);
 }
 
-/// Records the actions of a response, and ends or continues the execution if they say so.
-fn apply_actions(
+/// Adds the actions of a response to the history and the outbox. After an error, the outbox is
+/// unchanged, and the caller must remove the events.
+fn record_actions(
     execution: &mut Execution,
     scope: &mut InstanceScope,
     response: wire::WorkflowResponse,
-) -> Result<(), ExecutionFault> {
+) -> Result<RecordedActions, ExecutionFault> {
     let wire::WorkflowResponse {
         mut actions,
         custom_status,
@@ -101,10 +133,15 @@ fn apply_actions(
     } = response;
     let completion = take_completion(&mut actions);
 
-    let mut reserved_bytes = execution.inbox_bytes + custom_status.as_ref().map_or(0, String::len);
+    let mut added_bytes = custom_status.as_ref().map_or(0, String::len);
+    check_limit("bytes in its custom status", added_bytes, MAX_STATUS_BYTES)?;
+
+    let mut bytes = execution.sizes();
     if let Some((id, completion)) = &completion {
         let status = completion.workflow_status();
-        if !is_terminal(status) && status != Status::ContinuedAsNew {
+        if status == Status::ContinuedAsNew {
+            bytes.unstored += bytes_for_next_execution(execution);
+        } else if !is_terminal(status) {
             return Err(ExecutionFault::Invalid(
                 *id,
                 "a workflow cannot end with this status".to_owned(),
@@ -115,49 +152,60 @@ fn apply_actions(
             completion.carryover_events.len(),
             MAX_EVENTS,
         )?;
+
         // The message to the parent is a second copy.
         let is_child = execution.start.parent_instance.is_some();
         let copies = if is_child { 2 } else { 1 };
-        reserved_bytes += completion.encoded_len() * copies;
+        added_bytes += completion.encoded_len() * copies;
     }
+    bytes.total += added_bytes;
+    bytes.unstored += added_bytes;
 
     let time = execution.tick(scope.now);
-    let mut recorder = ActionRecorder::new(scope, &mut execution.history, time, reserved_bytes);
+    let mut recorder = ActionRecorder::new(scope, &mut execution.history, time, bytes);
     recorder.record_all(actions)?;
     let unreachable = recorder.finish()?;
     execution.meta.custom_status = custom_status;
 
-    match completion {
+    Ok(RecordedActions {
+        completion,
+        unreachable,
+    })
+}
+
+/// Returns the size of what a continue-as-new would copy from this execution.
+fn bytes_for_next_execution(execution: &Execution) -> usize {
+    let signals = execution
+        .inbox
+        .iter()
+        .filter(|event| role(event) == EventRole::Signal);
+    let propagated = execution
+        .history
+        .inherited()
+        .map_or(0, |_| execution.history.bytes());
+    signals.map(Message::encoded_len).sum::<usize>() + propagated
+}
+
+/// Ends or continues the execution if its actions say so, and fails its unreachable tasks.
+fn conclude(execution: &mut Execution, scope: &mut InstanceScope, actions: RecordedActions) {
+    match actions.completion {
         Some((_, next)) if next.workflow_status() == Status::ContinuedAsNew => {
             continue_as_new(execution, scope, next)
         }
-        Some((
-            id,
-            wire::CompleteWorkflowAction {
-                workflow_status,
-                result,
-                failure_details,
-                ..
-            },
-        )) => {
-            let failure_details = failure_details.map(truncate_causes);
-            execution.end(
-                scope,
-                id,
-                wire::ExecutionCompletedEvent {
-                    workflow_status,
-                    result,
-                    failure_details,
-                },
-            );
+        Some((id, completion)) => {
+            let end = wire::ExecutionCompletedEvent {
+                workflow_status: completion.workflow_status,
+                result: completion.result,
+                failure_details: completion.failure_details.map(truncate_causes),
+            };
+            execution.end(scope, id, end);
         }
         None => {}
     }
 
-    for (id, details) in unreachable {
+    for (id, details) in actions.unreachable {
         execution.resolve_task(scope, id, None, Some(details));
     }
-    Ok(())
 }
 
 /// Replaces the execution by a new one, which inherits its suspension and unhandled events.
@@ -195,8 +243,12 @@ fn continue_as_new(
         execution_id,
         first_turn: Some(created),
         stalls: Vec::new(),
+        stall_retry_at: None,
+        losses: BTreeMap::new(),
+        inbox_offset: 0,
         ..previous.meta
     };
+    execution.refresh_status();
 
     if is_suspended_after(previous.history.events()) {
         execution.accept(

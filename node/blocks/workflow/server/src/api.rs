@@ -13,6 +13,7 @@
 mod context;
 mod grpc;
 mod http;
+mod large_states;
 mod metrics;
 pub(crate) mod operations;
 mod route;
@@ -32,6 +33,7 @@ pub use self::context::WorkflowApi;
 pub use self::route::{
     TaskHubMethod, WorkflowControl, WorkflowEndpoint, WorkflowRoute, WorkflowRpc,
 };
+pub(crate) use large_states::LargeResponses;
 
 impl DaprApi for WorkflowApi {
     type Route = WorkflowRoute;

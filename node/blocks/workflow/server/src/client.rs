@@ -22,7 +22,9 @@ use futures_util::future::{BoxFuture, join_all, try_join_all};
 
 use crate::access::{AccessRefusal, WorkflowAccess};
 use crate::error::Error;
-use crate::protocol::{InstanceCall, InstanceReply, WorkflowOwnerRequest, WorkflowStateRead};
+use crate::protocol::{
+    DeclinedActivity, InstanceCall, InstanceReply, WorkflowOwnerRequest, WorkflowStateRead,
+};
 
 /// How many instances of a tree are read or purged concurrently.
 const MAX_CONCURRENT_VISITS: usize = 16;
@@ -38,6 +40,14 @@ const MAX_TREE_SIZE: usize = 200_000;
 /// Sends requests to instances through the actor router.
 #[derive(Clone)]
 pub(crate) struct InstanceClient(pub Actors);
+
+/// The state that ends a wait.
+pub struct AwaitedState {
+    /// The state.
+    pub state: WorkflowState,
+    /// Whether its payloads were requested, but are too large to be sent to each waiter.
+    pub lacks_payloads: bool,
+}
 
 /// An instance of a tree.
 struct TreeMember {
@@ -75,6 +85,19 @@ impl InstanceClient {
             .await?
             .state
             .map(|state| *state))
+    }
+
+    /// Reads the state like [`Self::state`], for a read that awaits a status.
+    pub async fn awaited_state(
+        &self,
+        key: &InstanceKey,
+        read: WorkflowStateRead,
+    ) -> Result<Option<AwaitedState>, Error> {
+        let reply = self.call(key, WorkflowOwnerRequest::State(read)).await?;
+        Ok(reply.state.map(|state| AwaitedState {
+            state: *state,
+            lacks_payloads: reply.lacks_payloads,
+        }))
     }
 
     pub async fn rows(&self, key: &InstanceKey) -> Result<InstanceRows, Error> {
@@ -149,6 +172,16 @@ impl InstanceClient {
         Err(InstanceRefusalKind::Busy
             .because(format!("other requests keep starting '{}'", key.id))
             .into())
+    }
+
+    /// Tells an instance that a worker does not know one of its activities.
+    pub async fn decline(
+        &self,
+        key: &InstanceKey,
+        declined: DeclinedActivity,
+    ) -> Result<(), Error> {
+        let request = WorkflowOwnerRequest::Decline(Box::new(declined));
+        self.call(key, request).await.map(drop)
     }
 
     /// Purges an instance and its descendants, and returns how many were purged.

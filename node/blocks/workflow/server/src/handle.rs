@@ -15,25 +15,26 @@ use callboard_resources::LiveResources;
 use callboard_telemetry::metrics::{Metrics, computed};
 use callboard_types::ErrorClass;
 use callboard_workflow_core::description::InstanceDescription;
-use callboard_workflow_core::events::{truncate_causes, uuid};
+use callboard_workflow_core::events::uuid;
 use callboard_workflow_core::execution::Execution;
 use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::refusal::InstanceRefusalKind;
 use callboard_workflow_core::requests::{
     AwaitedStatus, Insistence, InstanceChange, InstanceOperation, InstancePrecondition,
-    InstanceStart, Payloads, TaskResult, TreeReach,
+    InstanceStart, Payloads, TreeReach,
 };
 use callboard_workflow_core::rerun::{self, LaterEvents};
 use prometheus::proto::{MetricFamily, MetricType};
 
 use crate::access::WorkflowAccess;
-use crate::client::InstanceClient;
+use crate::api::LargeResponses;
+use crate::client::{AwaitedState, InstanceClient};
 use crate::error::Error;
-use crate::owner::WorkflowContext;
+use crate::owner::{Backlog, WorkflowContext};
 use crate::protocol::WorkflowStateRead;
 use crate::search::{InstanceSearch, WorkflowProblems};
 use crate::telemetry::{InstanceTelemetry, TelemetryForwarder};
-use crate::workers::{ActivityResult, Workers};
+use crate::workers::Workers;
 
 /// The delay before a wait that has found no owner polls again.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -45,7 +46,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// needs its corrupt rows.
 #[derive(Clone)]
 pub struct Workflows {
-    context: Arc<WorkflowContext>,
+    pub(crate) context: Arc<WorkflowContext>,
+    pub(crate) large_responses: Arc<LargeResponses>,
     search: InstanceSearch,
     resources: Arc<LiveResources>,
     precondition: Option<InstancePrecondition>,
@@ -64,8 +66,10 @@ impl Workflows {
     ) -> Self {
         let memory = Arc::default();
         let suspects = Arc::default();
+        let backlog = Backlog::new(workers.clone(), tasks.clone());
         let problems = WorkflowProblems::new(
             workers.clone(),
+            backlog.clone(),
             Arc::clone(&memory),
             tasks.problems().clone(),
         );
@@ -80,6 +84,7 @@ impl Workflows {
             message_lanes: Default::default(),
             suspects,
             memory,
+            backlog,
             commits: AtomicU64::new(0),
             tasks,
         });
@@ -87,6 +92,7 @@ impl Workflows {
 
         Self {
             context,
+            large_responses: Arc::default(),
             search,
             resources,
             precondition: None,
@@ -126,12 +132,14 @@ impl Workflows {
 
     /// Returns the metrics of the owners on this node.
     pub fn computed_metrics(&self) -> Vec<MetricFamily> {
-        vec![computed(
+        let mut families = self.context.backlog.computed_metrics();
+        families.push(computed(
             MetricType::COUNTER,
             "callboard_workflow_commits_total",
             "Steps of workflows that this node has committed.",
             self.context.commits.load(Ordering::Relaxed) as f64,
-        )]
+        ));
+        families
     }
 
     /// The access policies of other apps.
@@ -204,7 +212,7 @@ impl Workflows {
         key: &InstanceKey,
         awaited: AwaitedStatus,
         payloads: Payloads,
-    ) -> Result<WorkflowState, Error> {
+    ) -> Result<AwaitedState, Error> {
         self.poll(
             key,
             WorkflowStateRead {
@@ -408,28 +416,6 @@ impl Workflows {
         self.context.client.describe_alone(key).await
     }
 
-    /// Stores the result of an activity. One that no task waits for is dropped.
-    pub(crate) async fn store_result(&self, result: ActivityResult) -> Result<(), Error> {
-        let ActivityResult {
-            key,
-            execution_id,
-            sender_app: app,
-            response,
-        } = result;
-
-        let failure = response.failure_details.map(truncate_causes);
-        let result = TaskResult {
-            execution_id,
-            task_id: response.task_id,
-            app,
-            child_id: None,
-            output: response.result,
-            failure,
-        };
-        self.change(&key, InstanceOperation::Finish(result), Insistence::Normal)
-            .await
-    }
-
     async fn change(
         &self,
         key: &InstanceKey,
@@ -464,11 +450,11 @@ impl Workflows {
         &self,
         key: &InstanceKey,
         mut read: WorkflowStateRead,
-    ) -> Result<WorkflowState, Error> {
+    ) -> Result<AwaitedState, Error> {
         loop {
-            match self.context.client.state(key, read).await {
-                Ok(Some(state)) if read.awaited().is_reached(state.workflow_status()) => {
-                    return Ok(state);
+            match self.context.client.awaited_state(key, read).await {
+                Ok(Some(found)) if read.awaited().is_reached(found.state.workflow_status()) => {
+                    return Ok(found);
                 }
                 // The owner holds each read open for a while, so this loop does not spin.
                 Ok(state) => read.has_existed |= state.is_some(),

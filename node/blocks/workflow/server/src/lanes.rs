@@ -8,32 +8,59 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-/// One semaphore, or lane, for each key. A lane has `WIDTH` permits, and exists while a caller uses
-/// it.
-pub(crate) struct KeyedLanes<K, const WIDTH: usize>(Mutex<BTreeMap<K, Weak<Semaphore>>>);
+/// One shared value for each key. A value exists while a caller uses it.
+pub(crate) struct Keyed<K, T>(Mutex<BTreeMap<K, Weak<T>>>);
 
-impl<K, const WIDTH: usize> Default for KeyedLanes<K, WIDTH> {
+impl<K, T> Default for Keyed<K, T> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<K: Ord, const WIDTH: usize> KeyedLanes<K, WIDTH> {
-    pub fn lane(&self, key: K) -> Arc<Semaphore> {
-        let mut lanes = self.0.lock();
-        if let Some(lane) = lanes.get(&key).and_then(Weak::upgrade) {
-            return lane;
+impl<K: Ord + Clone, T> Keyed<K, T> {
+    pub fn get(&self, key: &K) -> Option<Arc<T>> {
+        self.0.lock().get(key)?.upgrade()
+    }
+
+    pub fn get_or_create(&self, key: K, create: impl FnOnce() -> T) -> Arc<T> {
+        let mut values = self.0.lock();
+        if let Some(value) = values.get(&key).and_then(Weak::upgrade) {
+            return value;
         }
 
-        let lane = Arc::new(Semaphore::new(WIDTH));
-        lanes.retain(|_, lane| lane.strong_count() > 0);
-        lanes.insert(key, Arc::downgrade(&lane));
-        lane
+        let value = Arc::new(create());
+        values.retain(|_, value| value.strong_count() > 0);
+        values.insert(key, Arc::downgrade(&value));
+        value
+    }
+
+    /// Returns all values that are in use.
+    pub fn all(&self) -> Vec<(K, Arc<T>)> {
+        let values = self.0.lock();
+        let in_use = values
+            .iter()
+            .filter_map(|(key, value)| Some((key.clone(), value.upgrade()?)));
+        in_use.collect()
+    }
+}
+
+/// One semaphore, or lane, for each key. A lane has `WIDTH` permits.
+pub(crate) struct KeyedLanes<K, const WIDTH: usize>(Keyed<K, Semaphore>);
+
+impl<K, const WIDTH: usize> Default for KeyedLanes<K, WIDTH> {
+    fn default() -> Self {
+        Self(Keyed::default())
+    }
+}
+
+impl<K: Ord + Clone, const WIDTH: usize> KeyedLanes<K, WIDTH> {
+    pub fn lane(&self, key: K) -> Arc<Semaphore> {
+        self.0.get_or_create(key, || Semaphore::new(WIDTH))
     }
 
     /// Waits behind the queue of a lane, and then for `delay` if the lane is still in use.
     pub async fn yield_to(&self, key: K, delay: Duration) {
-        let Some(lane) = self.0.lock().get(&key).and_then(Weak::upgrade) else {
+        let Some(lane) = self.0.get(&key) else {
             return;
         };
         drop(lane.acquire().await);

@@ -7,6 +7,7 @@
 //!   client            sends a request to the owner of the instance, and walks trees of children
 //!   owner/partition   serves a read from the rows, and gives a change to the instance's task
 //!   owner/runner      that task: lets a worker replay, commits the step, then responds and acts
+//!   owner/backlog     orders the work that waits for workers, in memory and on disk
 //!   workers           chooses a stream, on this node or another one
 //! worker ── GetWorkItems
 //! ```
@@ -18,7 +19,7 @@
 //!
 //! `protocol` has the requests to an owner, and `load` reads an instance there. `search` lists
 //! instances, and checks the `suspects` for corruption. `lanes` keeps a flood of work for one key
-//! from delaying others.
+//! from delaying others, and `lines` orders work by its age.
 //!
 //! # Terms
 //!
@@ -32,7 +33,7 @@
 //! instance. The *alarm* is the reminder for its next timer, retry or purge.
 //!
 //! A *companion* is a record about an instance, stored in the same partition but sorted separately:
-//! an entry of the index, a wake-up, or the mark of corruption.
+//! an entry of the index or of a queue, a wake-up, or the mark of corruption.
 //!
 //! A *step* is one atomic change of an instance: one entry of the log.
 //!
@@ -68,6 +69,7 @@
 //!   (`owner/runner.rs`, `act`).
 //! - An instance is corrupt only if its rows say so, never because a scan stopped early after too
 //!   many tombstones; corruption is a listed problem (`load.rs`; `search/corruption.rs`).
+//! - A backlog is served oldest first, waits on disk, and delays no other name (`owner/backlog.rs`).
 //! - An activity is not restarted while its stream is open (`workers/{claims,dispatch}.rs`).
 
 pub mod access;
@@ -77,6 +79,7 @@ mod client;
 mod error;
 mod handle;
 mod lanes;
+mod lines;
 mod load;
 mod owner;
 pub mod problems;
@@ -88,6 +91,7 @@ mod suspects;
 mod telemetry;
 pub mod workers;
 
+pub use client::AwaitedState;
 pub use error::Error;
 pub use handle::Workflows;
 pub use starting::StartingWorkflows;

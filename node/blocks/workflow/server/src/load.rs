@@ -8,10 +8,11 @@ use callboard_workflow_core::instance::WorkflowInstance;
 use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::rows::{CorruptInstance, InstanceRows, META_KEY};
 
-/// The size above which an instance counts as corrupt. Its own limits keep it well below this.
+/// The size above which an instance counts as corrupt. Its own limits keep it below this, even
+/// if the rows of its inbox still have the events of its history.
 const MAX_INSTANCE_SIZE: RowLimit = RowLimit {
     rows: 10_000,
-    bytes: 48 << 20,
+    bytes: 72 << 20,
 };
 
 /// The result of reading one instance from the store at one moment.

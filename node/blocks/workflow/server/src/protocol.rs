@@ -5,7 +5,7 @@ use callboard_base::held::HeldResponse;
 use callboard_network::peer::{BodyCodec, PeerCallId, PeerRequest, UndecodableBody};
 use callboard_proto::taskhub::WorkflowState;
 use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
-use callboard_workflow_core::requests::{AwaitedStatus, InstanceChange, Payloads};
+use callboard_workflow_core::requests::{AwaitedStatus, InstanceChange, Payloads, TaskResult};
 use callboard_workflow_core::rows::InstanceRows;
 use prost::Message;
 
@@ -17,7 +17,7 @@ pub(crate) struct InstanceCall {
     pub app: String,
     #[prost(string, tag = "3")]
     pub id: String,
-    #[prost(oneof = "WorkflowOwnerRequest", tags = "4, 5, 6")]
+    #[prost(oneof = "WorkflowOwnerRequest", tags = "4, 5, 6, 7")]
     pub request: Option<WorkflowOwnerRequest>,
 }
 
@@ -32,6 +32,22 @@ pub(crate) enum WorkflowOwnerRequest {
     /// Reads all rows. A corrupt instance refuses this.
     #[prost(message, tag = "6")]
     Rows(()),
+    /// Reports that a worker does not know an activity.
+    #[prost(message, tag = "7")]
+    Decline(Box<DeclinedActivity>),
+}
+
+/// The failure of an activity that its worker has not registered. The owner decides whether it
+/// counts.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct DeclinedActivity {
+    #[prost(message, required, tag = "1")]
+    pub result: TaskResult,
+    /// The node of the worker, and its stream there.
+    #[prost(fixed64, tag = "2")]
+    pub node: u64,
+    #[prost(uint64, tag = "3")]
+    pub stream: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -59,6 +75,9 @@ pub(crate) struct InstanceReply {
     pub state: Option<Box<WorkflowState>>,
     #[prost(btree_map = "string, bytes", tag = "4")]
     pub rows: InstanceRows,
+    /// Whether the payloads are left out of the state that ends a wait, because they are large.
+    #[prost(bool, tag = "5")]
+    pub lacks_payloads: bool,
 }
 
 impl From<InstanceRefusal> for InstanceReply {

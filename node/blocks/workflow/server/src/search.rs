@@ -32,6 +32,7 @@ pub use self::count::InstanceCount;
 use self::count::WorkflowCountRequest;
 pub(crate) use self::problems::WorkflowProblems;
 use self::scan::MAX_PAGE;
+pub(crate) use self::scan::{MAX_QUEUES, PartitionScanner, QueueCensus};
 use self::service::SearchService;
 use crate::suspects::SuspectsByEpoch;
 

@@ -12,6 +12,7 @@ use callboard_resources::LiveResources;
 use callboard_workflow_core::keys::WorkflowApp;
 
 use crate::handle::Workflows;
+use crate::results::RelayReceiver;
 use crate::telemetry::InstanceTelemetry;
 use crate::workers::{Workers, WorkersContext};
 
@@ -20,6 +21,7 @@ pub struct StartingWorkflows<'a> {
     context: &'a BlockContext,
     resources: Arc<LiveResources>,
     workers: Workers,
+    relays: RelayReceiver,
     telemetry: Arc<InstanceTelemetry>,
 }
 
@@ -41,14 +43,15 @@ impl<'a> StartingWorkflows<'a> {
             context,
             resources,
             workers,
+            relays: RelayReceiver::default(),
             telemetry: InstanceTelemetry::new(app, &config.metrics),
         }
     }
 
     /// Adds the handlers for this node's workers, and for its app's access policies and telemetry.
     pub fn serve_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
-        self.telemetry
-            .serve_peers(self.workers.serve_peers(handlers))
+        let handlers = self.relays.serve_peers(self.workers.serve_peers(handlers));
+        self.telemetry.serve_peers(handlers)
     }
 
     /// Tracks the cluster's workers, and runs the instances of the partitions that this node owns.
@@ -59,13 +62,15 @@ impl<'a> StartingWorkflows<'a> {
         actors: Actors,
     ) -> Workflows {
         self.workers.start(gossip.clone(), queries.clone());
-        Workflows::new(
+        let workflows = Workflows::new(
             actors,
             self.workers,
             queries.clone(),
             self.resources,
             self.telemetry,
             self.context.tasks.clone(),
-        )
+        );
+        self.relays.start(&workflows);
+        workflows
     }
 }

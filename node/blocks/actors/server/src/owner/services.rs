@@ -65,8 +65,8 @@ pub trait EpochService: Send + Sync {
         None
     }
 
-    /// Notifies the service that a restore or an import may have written the rows of this key, so
-    /// that a cached copy is stale. It must not wait.
+    /// Notifies the service that a restore or an import may have written the rows of this
+    /// [key of a service](ActorKey::is_service_key), so that a cached copy is stale. It must not wait.
     fn on_imported(&self, _actor: &ActorKey) {}
 }
 
@@ -391,7 +391,7 @@ impl EpochServices {
     }
 
     pub fn notify_imported(&self, actor: &ActorKey) {
-        if actor.is_workflow_instance() {
+        if actor.is_service_key() {
             for service in self.instances.read().iter() {
                 service.on_imported(actor);
             }

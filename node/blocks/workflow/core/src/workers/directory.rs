@@ -5,6 +5,7 @@
 //! work that it cannot take.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use callboard_policy::workflow::{WorkflowRetention, WorkflowSettings};
 use callboard_types::{NodeId, Timestamp};
@@ -17,6 +18,10 @@ use crate::keys::WorkflowApp;
 
 /// If the directory has more apps than this, it forgets those without workers.
 const MAX_APPS: usize = 4_096;
+/// For this time after a change of an app's workers, a deployment may still be in progress.
+const DEPLOYMENT_GRACE: Duration = Duration::from_secs(300);
+/// The time within which a running node learns of a new worker.
+const GOSSIP_DELAY: Duration = Duration::from_secs(5);
 
 /// A node's announcement of its workers to the owners of instances. The settings are those of its
 /// app.
@@ -28,6 +33,8 @@ pub struct WorkerOffer {
     pub app: String,
     /// The streams that take work, and whether each of them keeps histories.
     pub streams: BTreeMap<u64, bool>,
+    /// When the latest stream was opened, in microseconds since 1970.
+    pub last_connected: i64,
     /// A counter that rises when the node has abandoned activities. Their owners then ask which
     /// ones still run.
     pub losses: u64,
@@ -67,6 +74,12 @@ pub struct WorkerDirectory {
 struct AppWorkers {
     streams: Vec<WorkerAddress>,
     absent_since: Option<Timestamp>,
+    /// When a worker last came or left.
+    changed_at: Timestamp,
+    /// Whether the app's only worker is also the first one that is known.
+    is_first: bool,
+    /// When this node first learned of the app. It knows of no worker that left before that.
+    first_seen: Timestamp,
     version: WorkersVersion,
 }
 
@@ -92,6 +105,10 @@ impl WorkerDirectory {
                     node_start,
                     stream,
                 }));
+            workers.changed_at = workers.changed_at.max(Timestamp(offer.last_connected));
+        }
+        for (app, workers) in &mut apps {
+            workers.note_changes(self.apps.get(app), now);
         }
 
         for (app, workers) in apps
@@ -145,6 +162,34 @@ impl WorkerDirectory {
         self.app_workers(namespace, app)?.absent_since
     }
 
+    /// Returns until when a deployment may bring an app a worker that knows more names than the
+    /// current ones, or `None` if that time is over.
+    ///
+    /// The arrival of the first worker is no deployment, except for instances that were `created`
+    /// before it.
+    pub fn grace_end(
+        &self,
+        namespace: &str,
+        app: &str,
+        created: Timestamp,
+        now: Timestamp,
+    ) -> Option<Timestamp> {
+        let workers = self.app_workers(namespace, app)?;
+        let has_changed = !workers.is_first || created < workers.changed_at;
+        let may_have_missed_change = created.saturating_add(GOSSIP_DELAY) < workers.first_seen;
+
+        let changes = [
+            has_changed.then_some(workers.changed_at),
+            may_have_missed_change.then_some(workers.first_seen),
+        ];
+        let end = changes
+            .into_iter()
+            .flatten()
+            .max()?
+            .saturating_add(DEPLOYMENT_GRACE);
+        (now < end).then_some(end)
+    }
+
     /// The retention of an app with workers.
     pub fn retention(&self, namespace: &str, app: &str) -> Option<WorkflowRetention> {
         self.workers(namespace, app)
@@ -193,6 +238,25 @@ impl WorkerDirectory {
 
     fn app_workers(&self, namespace: &str, app: &str) -> Option<&AppWorkers> {
         self.apps.get(&WorkflowApp::new(namespace, app))
+    }
+}
+
+impl AppWorkers {
+    /// Sets the time of the last change. `changed_at` must have the time of the latest connection.
+    fn note_changes(&mut self, previous: Option<&Self>, now: Timestamp) {
+        let Some(previous) = previous else {
+            self.first_seen = now;
+            self.is_first = matches!(self.streams[..], [WorkerAddress { stream: 1, .. }]);
+            return;
+        };
+
+        let has_left = |worker| !self.streams.contains(worker);
+        if previous.streams.iter().any(has_left) {
+            self.changed_at = now;
+        }
+        self.changed_at = self.changed_at.max(previous.changed_at);
+        self.first_seen = previous.first_seen;
+        self.is_first = previous.is_first && previous.streams == self.streams;
     }
 }
 

@@ -9,10 +9,13 @@ use callboard_policy::workflow::{InvocationLimits, WorkflowSettings};
 use callboard_proto::taskhub::{
     ActivityRequest, GetWorkItemsRequest, WorkerCapability, WorkflowRequest,
 };
+use callboard_types::{NodeId, Timestamp};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::window::WindowPolicy;
 
 /// The two kinds of work items. Each has its own limits, so activities never hold up turns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -24,6 +27,26 @@ pub enum WorkKind {
 }
 
 impl WorkKind {
+    /// Both kinds.
+    pub const ALL: [Self; 2] = [Self::Turn, Self::Activity];
+
+    /// The kind of the work for this task. A turn has none.
+    pub const fn for_task(task: Option<i32>) -> Self {
+        if task.is_some() {
+            Self::Activity
+        } else {
+            Self::Turn
+        }
+    }
+
+    /// The name in keys and metrics.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Turn => "workflow",
+            Self::Activity => "activity",
+        }
+    }
+
     /// The limits that an app has set for this kind.
     pub const fn limits(self, settings: &WorkflowSettings) -> &InvocationLimits {
         match self {
@@ -70,11 +93,7 @@ impl ResponseKey {
 
     /// The kind of its item.
     pub const fn kind(&self) -> WorkKind {
-        if self.task.is_some() {
-            WorkKind::Activity
-        } else {
-            WorkKind::Turn
-        }
+        WorkKind::for_task(self.task)
     }
 }
 
@@ -121,20 +140,16 @@ impl WorkId {
         }
     }
 
-    /// The completion token of one dispatch. It describes the task, so a node can take the result
-    /// after its restart.
-    pub fn token(&self, nonce: u64) -> String {
-        format!(
-            "{nonce:x}:{}:{}{}",
-            self.app.len(),
-            self.app,
-            self.execution
-        )
+    /// The completion token of one dispatch. It names the node that has the stream, and describes
+    /// the task, so that any node can take the response, also after a restart.
+    pub fn token(&self, issuer: NodeId, nonce: u64) -> String {
+        let Self { app, execution, .. } = self;
+        format!("{:x}-{nonce:x}:{}:{app}{execution}", issuer.0, app.len())
     }
 
     /// Parses a [`token`](Self::token).
     pub fn from_token(key: ResponseKey, token: &str) -> Option<Self> {
-        let (_nonce, rest) = token.split_once(':')?;
+        let (_dispatch, rest) = token.split_once(':')?;
         let (length, names) = rest.split_once(':')?;
         let (app, execution) = names.split_at_checked(length.parse().ok()?)?;
         Some(Self {
@@ -142,6 +157,41 @@ impl WorkId {
             app: app.to_owned(),
             execution: execution.to_owned(),
         })
+    }
+}
+
+/// Returns the node that has issued a completion token, or `None` if it is not a token.
+pub fn token_issuer(token: &str) -> Option<NodeId> {
+    let (issuer, _) = token.split_once('-')?;
+    u64::from_str_radix(issuer, 16).ok().map(NodeId)
+}
+
+/// Whether a call with this `user-agent` header comes from the JavaScript SDK.
+pub fn is_javascript(user_agent: &str) -> bool {
+    user_agent.contains("dapr-js-sdk")
+}
+
+/// An item that needs a stream of a node.
+#[derive(Debug, Clone)]
+pub struct WorkDemand {
+    /// The item.
+    pub id: WorkId,
+    /// The name of its workflow or activity.
+    pub name: String,
+    /// When it became due.
+    pub since: Timestamp,
+    /// The stream that must get it, or `None` for any.
+    pub stream: Option<u64>,
+    /// The streams that must not get it.
+    pub excluded_streams: Vec<u64>,
+    /// How often a worker has ended soon after it got this activity.
+    pub losses: u32,
+}
+
+impl WorkDemand {
+    /// Whether the item may go to this stream.
+    pub fn allows(&self, stream: u64) -> bool {
+        self.stream.is_none_or(|only| only == stream) && !self.excluded_streams.contains(&stream)
     }
 }
 
@@ -154,8 +204,11 @@ pub struct WorkerTraits {
     pub takes_pings: bool,
     /// Whether it is known to return completion tokens. All SDKs with capabilities do.
     pub(super) returns_tokens: bool,
-    pub(super) client: Option<SocketAddr>,
-    is_javascript: bool,
+    /// The remote address of its connection.
+    pub client: Option<SocketAddr>,
+    /// Whether it is the JavaScript SDK.
+    pub is_javascript: bool,
+    pub(super) window: WindowPolicy,
 }
 
 impl WorkerTraits {
@@ -169,14 +222,14 @@ impl WorkerTraits {
         let has = |capability| request.capabilities().any(|offered| offered == capability);
         let keeps_histories = has(WorkerCapability::StatefulHistory);
         let takes_pings = has(WorkerCapability::HealthPing);
-        let is_javascript = user_agent.contains("dapr-js-sdk");
 
         Self {
             keeps_histories,
             takes_pings,
             returns_tokens: keeps_histories || takes_pings,
             client,
-            is_javascript,
+            is_javascript: is_javascript(user_agent),
+            window: WindowPolicy::for_user_agent(user_agent),
         }
     }
 

@@ -56,6 +56,39 @@ fn an_app_is_absent_since_its_last_stream_has_ended() {
 }
 
 #[test]
+fn a_change_of_workers_begins_a_grace_but_the_first_worker_only_for_older_instances() {
+    let minute = |count: i64| Timestamp::from_secs(60 * count);
+    let connect = |before: &WorkerDirectory, streams: &[u64], connected, now| {
+        let offer = WorkerOffer {
+            namespace: "default".into(),
+            app: "shop".into(),
+            streams: streams.iter().map(|stream| (*stream, true)).collect(),
+            last_connected: minute(connected).0,
+            ..WorkerOffer::default()
+        };
+        before.next([(NodeId(1), (1, offer))].into(), minute(now))
+    };
+    let grace_end = |directory: &WorkerDirectory, created, now| {
+        directory.grace_end("default", "shop", minute(created), minute(now))
+    };
+
+    let first = connect(&WorkerDirectory::default(), &[1], 10, 10);
+    assert_eq!(grace_end(&first, 11, 11), None);
+    assert_eq!(grace_end(&first, 9, 11), Some(minute(15)));
+
+    let grown = connect(&first, &[1, 2], 20, 20);
+    assert_eq!(grace_end(&grown, 21, 21), Some(minute(25)));
+    assert_eq!(grace_end(&connect(&grown, &[1, 2], 20, 25), 21, 25), None);
+
+    let shrunk = connect(&grown, &[1], 20, 30);
+    assert_eq!(grace_end(&shrunk, 31, 31), Some(minute(35)));
+
+    // A node that has just started cannot know that.
+    let restarted = connect(&WorkerDirectory::default(), &[1], 10, 32);
+    assert_eq!(grace_end(&restarted, 31, 32), Some(minute(37)));
+}
+
+#[test]
 fn only_the_stream_that_has_the_same_history_gets_a_delta() {
     let worker = |node_start, stream| WorkerAddress {
         node: NodeId(1),

@@ -10,8 +10,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use callboard_util::Instant;
+use serde::{Deserialize, Serialize};
 
-use super::identity::{ResponseKey, WorkId, WorkKind, WorkerTraits};
+use super::identity::{ResponseKey, WorkDemand, WorkId, WorkKind, WorkerTraits};
+use super::isolation::SuspectGate;
+use super::window::ActivityWindow;
 
 /// A turn without a response is given out again after this time. An activity may take days.
 pub const TURN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -20,7 +23,7 @@ pub const TURN_TIMEOUT: Duration = Duration::from_secs(60);
 const LATE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(65);
 /// How long a turn whose stream has ended waits for its late response. A replay is quick, and its
 /// instance waits meanwhile.
-const LATE_REPLAY_TIMEOUT: Duration = Duration::from_secs(2);
+pub const LATE_REPLAY_TIMEOUT: Duration = Duration::from_secs(2);
 /// With more keys, or more items of one key, abandoned items are not kept.
 const MAX_KEYS: usize = 65_536;
 const MAX_ITEMS_PER_KEY: usize = 16;
@@ -39,6 +42,8 @@ struct StreamLoad {
     /// The number of items in flight, indexed by [`WorkKind`].
     in_flight: [usize; 2],
     total_activities: u64,
+    window: ActivityWindow,
+    isolation: SuspectGate,
 }
 
 #[derive(Debug)]
@@ -46,6 +51,8 @@ struct DispatchedItem<T> {
     id: WorkId,
     token: String,
     stream: u64,
+    /// The number of an activity among those of its stream.
+    sequence: u64,
     client: Option<SocketAddr>,
     /// When an open item is abandoned, or an abandoned one is forgotten.
     deadline: Instant,
@@ -58,10 +65,34 @@ struct DispatchedItem<T> {
 pub enum ResponseMatch<T> {
     /// An open item of this stream. It keeps its slot until [`WorkTable::release`].
     Open(WorkId, u64, T),
-    /// Work that no stream of this node has any more. The result of an activity is still of use.
+    /// A dispatch that has been given up. The result of an activity is still of use.
     Late(WorkId),
-    /// Nothing, or an earlier dispatch of an item that is open again.
+    /// Nothing that the response names beyond doubt.
     Ignored,
+}
+
+/// What [`WorkTable::find`] says about an item.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundItem {
+    /// The work.
+    pub id: WorkId,
+    /// The completion token of its dispatch.
+    pub token: String,
+    /// Whether the node still waits for its response.
+    pub is_open: bool,
+}
+
+impl StreamLoad {
+    fn has_capacity(&self, demand: &WorkDemand, now: Instant) -> bool {
+        let kind = demand.id.key.kind();
+        let admits_activity = || {
+            let latest_begin = self.window.latest_begin();
+            !self.window.is_full() && self.isolation.admits(demand.losses, latest_begin, now)
+        };
+
+        self.in_flight[kind as usize] < self.traits.capacity(kind)
+            && (kind == WorkKind::Turn || admits_activity())
+    }
 }
 
 impl<T> Default for WorkTable<T> {
@@ -87,6 +118,8 @@ impl<T> WorkTable<T> {
                 traits,
                 in_flight: [0; 2],
                 total_activities: 0,
+                window: ActivityWindow::new(traits.window),
+                isolation: SuspectGate::default(),
             },
         );
     }
@@ -102,15 +135,26 @@ impl<T> WorkTable<T> {
         })
     }
 
-    /// Returns the turns whose time is over, and forgets old abandoned items.
+    /// Returns the turns whose time is over, forgets old abandoned items, and grows the windows of
+    /// workers that finish nothing. Call it once per second.
     pub fn expire(&mut self, now: Instant) -> Vec<T> {
+        for load in self.streams.values_mut() {
+            load.window.grow_if_silent(now);
+        }
+
         self.abandon(now, |item| {
             (item.deadline <= now).then_some(LATE_RESPONSE_TIMEOUT)
         })
     }
 
     /// Chooses the least loaded of the `candidates` that can take the item now.
-    pub fn choose(&self, id: &WorkId, candidates: impl Iterator<Item = u64>) -> Option<u64> {
+    pub fn choose(
+        &self,
+        demand: &WorkDemand,
+        candidates: impl Iterator<Item = u64>,
+        now: Instant,
+    ) -> Option<u64> {
+        let id = &demand.id;
         let kind = id.key.kind();
         // Different items with the same key, whose responses only a token can tell apart.
         let rivals = || {
@@ -122,8 +166,9 @@ impl<T> WorkTable<T> {
         };
 
         candidates
+            .filter(|stream| demand.allows(*stream))
             .filter_map(|stream| Some((stream, self.streams.get(&stream)?)))
-            .filter(|(_, load)| load.in_flight[kind as usize] < load.traits.capacity(kind))
+            .filter(|(_, load)| load.has_capacity(demand, now))
             .filter(|(_, load)| {
                 load.traits.returns_tokens || rivals().all(|item| item.client != load.traits.client)
             })
@@ -131,8 +176,27 @@ impl<T> WorkTable<T> {
             .map(|(stream, _)| stream)
     }
 
+    /// Records that an item waits for capacity. If it must run alone, one stream is kept free for
+    /// it.
+    pub fn reserve(&mut self, demand: &WorkDemand, now: Instant) {
+        let mut streams = self.streams.iter_mut();
+        if let Some((_, load)) = streams.find(|(stream, _)| demand.allows(**stream)) {
+            load.isolation.reserve(demand.losses, now);
+        }
+    }
+
     /// Records that a stream from [`choose`](Self::choose) has got the item.
-    pub fn hand_out(&mut self, stream: u64, id: WorkId, token: String, data: T, now: Instant) {
+    pub fn hand_out(
+        &mut self,
+        stream: u64,
+        demand: WorkDemand,
+        token: String,
+        data: T,
+        now: Instant,
+    ) {
+        let WorkDemand {
+            id, name, losses, ..
+        } = demand;
         let Some(load) = self.streams.get_mut(&stream) else {
             return;
         };
@@ -145,6 +209,8 @@ impl<T> WorkTable<T> {
         load.in_flight[kind as usize] += 1;
         if kind == WorkKind::Activity {
             load.total_activities += 1;
+            load.window.begin(load.total_activities, &name, now);
+            load.isolation.begin(load.total_activities, losses, now);
         }
 
         let deadline = if kind == WorkKind::Turn {
@@ -157,18 +223,32 @@ impl<T> WorkTable<T> {
             id,
             token,
             stream,
+            sequence: load.total_activities,
             client: load.traits.client,
             deadline,
             open: Some(data),
         });
     }
 
-    /// Takes the item of a response that has come from `client`.
+    /// Returns the item to which a response without a token would belong if it came over a
+    /// connection that has no stream here.
+    pub fn find(&self, key: &ResponseKey) -> Option<FoundItem> {
+        let items = self.items.get(key)?;
+        let item = &items[position_without_token(items, None)?];
+        Some(FoundItem {
+            id: item.id.clone(),
+            token: item.token.clone(),
+            is_open: item.open.is_some(),
+        })
+    }
+
+    /// Takes the item of a response that has come from `client`, or from another node.
     pub fn match_response(
         &mut self,
         key: ResponseKey,
         token: &str,
         client: Option<SocketAddr>,
+        now: Instant,
     ) -> ResponseMatch<T> {
         let mut items = self.items.remove(&key).unwrap_or_default();
         let position = match token {
@@ -177,18 +257,23 @@ impl<T> WorkTable<T> {
         };
         let item = position.map(|position| items.remove(position));
 
-        if let Some(load) = item
-            .as_ref()
-            .and_then(|item| self.streams.get_mut(&item.stream))
+        if let Some(item) = &item
+            && let Some(load) = self.streams.get_mut(&item.stream)
         {
-            load.traits.returns_tokens |= !token.is_empty();
+            // Another node may have added the token of a response that it has forwarded.
+            load.traits.returns_tokens |= !token.is_empty() && client.is_some();
+            if key.kind() == WorkKind::Activity {
+                load.window.finish(item.sequence, now);
+                load.isolation.finish(item.sequence, now);
+            }
         }
 
+        // Without a token, a response for work that is open again belongs to that dispatch.
         let late = |id: WorkId| {
             let is_open_again = items
                 .iter()
                 .any(|item| item.id == id && item.open.is_some());
-            if is_open_again {
+            if is_open_again && token.is_empty() {
                 ResponseMatch::Ignored
             } else {
                 ResponseMatch::Late(id)

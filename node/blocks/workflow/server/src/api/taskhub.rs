@@ -28,7 +28,7 @@ use super::operations::errors::WorkflowCallError;
 use super::operations::instance::{CalledWorkflow, id_or_random, other_app};
 use super::route::TaskHubMethod;
 use crate::search::InstanceQuery;
-use crate::workers::{WorkKind, Workers};
+use crate::workers::{ResponseOrigin, WorkKind, Workers};
 
 /// The default number of ids on a page.
 const PAGE_SIZE: u32 = 1_024;
@@ -42,17 +42,12 @@ pub fn handle<'a>(
     head: &'a Parts,
     body: Bytes,
 ) -> BoxFuture<'a, Response<Body>> {
-    let client = head.extensions.get::<SocketAddr>().copied();
     match method {
         TaskHubMethod::Hello => handle_unary(body, |()| async { Ok(()) }),
         TaskHubMethod::Start => handle_unary(body, |request| start(api, &head.headers, request)),
         TaskHubMethod::Get => handle_unary(body, |request| get(api, request)),
-        TaskHubMethod::WaitForStart => {
-            handle_unary(body, |request| wait(api, AwaitedStatus::Started, request))
-        }
-        TaskHubMethod::WaitForCompletion => {
-            handle_unary(body, |request| wait(api, AwaitedStatus::Ended, request))
-        }
+        TaskHubMethod::WaitForStart => Box::pin(handle_wait(api, AwaitedStatus::Started, body)),
+        TaskHubMethod::WaitForCompletion => Box::pin(handle_wait(api, AwaitedStatus::Ended, body)),
         TaskHubMethod::RaiseEvent => handle_unary(body, |request| raise(api, request)),
         TaskHubMethod::Suspend => handle_unary(body, |request| suspend(api, request)),
         TaskHubMethod::Resume => handle_unary(body, |request| resume(api, request)),
@@ -62,11 +57,10 @@ pub fn handle<'a>(
         TaskHubMethod::List => handle_unary(body, |request| list(api, request)),
         TaskHubMethod::GetHistory => handle_unary(body, |request| history(api, request)),
         TaskHubMethod::GetWorkItems => Box::pin(async move {
-            stream_work_items(api, &head.headers, client, body)
-                .unwrap_or_else(unary::status_response)
+            stream_work_items(api, origin(head), body).unwrap_or_else(unary::status_response)
         }),
         TaskHubMethod::CompleteTurn => Box::pin(async move {
-            match api.workflows.workers().complete_turn(body, client) {
+            match api.workflows.complete_turn(body, origin(head)).await {
                 Ok(()) => unary::ok_response(
                     &wire::CompleteTaskResponse {},
                     HeaderMap::new(),
@@ -77,7 +71,10 @@ pub fn handle<'a>(
         }),
         TaskHubMethod::CompleteActivity => handle_unary(body, move |response| async move {
             settle_upload(&head.extensions);
-            let stored = api.workflows.complete_activity(response, client).await;
+            let stored = api
+                .workflows
+                .complete_activity(response, origin(head))
+                .await;
             stored.map_err(|error| ApiError::new(ApiCode::Unavailable, error.to_string()))?;
             Ok(wire::CompleteTaskResponse {})
         }),
@@ -106,12 +103,7 @@ pub async fn refuse_response(
     {
         settle_upload(&head.extensions);
         api.workflows
-            .refuse_response(
-                kind,
-                beginning,
-                *length as usize,
-                head.extensions.get().copied(),
-            )
+            .refuse_response(kind, beginning, *length as usize, origin(head))
             .await;
     }
 }
@@ -162,22 +154,32 @@ where
     A: Message + 'a,
     F: Future<Output = Result<A, ApiError>> + Send + 'a,
 {
-    Box::pin(unary::handle(u32::MAX.into(), body, run))
+    Box::pin(async move {
+        let mut response = unary::handle(u32::MAX.into(), body, run).await;
+        // As in Dapr, an error of this service has only a code and a message.
+        response.headers_mut().remove("grpc-status-details-bin");
+        response
+    })
+}
+
+/// Describes the sender of a call.
+fn origin(head: &Parts) -> ResponseOrigin<'_> {
+    let user_agent = head.headers.get(USER_AGENT);
+    ResponseOrigin {
+        client: head.extensions.get::<SocketAddr>().copied(),
+        user_agent: user_agent
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default(),
+    }
 }
 
 /// Opens the stream over which a worker receives its work items.
 fn stream_work_items(
     api: &WorkflowApi,
-    headers: &HeaderMap,
-    client: Option<SocketAddr>,
+    ResponseOrigin { client, user_agent }: ResponseOrigin<'_>,
     body: Bytes,
 ) -> Result<Response<Body>, GrpcStatus> {
     let (request, _memory) = frame::decode::<wire::GetWorkItemsRequest>(body)?;
-    let user_agent = headers
-        .get(USER_AGENT)
-        .and_then(|value| value.to_str().ok())
-        .unwrap_or_default();
-
     let items = api.workflows.workers().open(&request, user_agent, client);
     let items = items.map_err(|error| GrpcStatus::new(Code::Unavailable, error.to_string()))?;
     let items = items.take_until(api.node.closing.clone().cancelled_owned());
@@ -219,22 +221,41 @@ async fn get(
     })
 }
 
+async fn handle_wait(api: &WorkflowApi, status: AwaitedStatus, body: Bytes) -> Response<Body> {
+    let mut shared = None;
+    let mut response = handle_unary(body, |request| wait(api, status, request, &mut shared)).await;
+
+    if let Some(framed) = shared {
+        let trailers = GrpcStatus::new(Code::Ok, "").into_trailers();
+        *response.body_mut() = Body::with_trailers(framed, trailers);
+    }
+    response
+}
+
+/// Waits for a status. If the state is large, the real response is put into `shared`.
 async fn wait(
     api: &WorkflowApi,
     status: AwaitedStatus,
     request: wire::GetInstanceRequest,
+    shared: &mut Option<Bytes>,
 ) -> Result<wire::GetInstanceResponse, ApiError> {
     let instance = CalledWorkflow::from_router(api, request.router.as_ref(), &request.instance_id)?;
     let waiting = Box::pin(instance.wait(status, payloads(&request)));
 
-    match api.node.closing.run_until_cancelled(waiting).await {
-        Some(Err(purged)) if purged.is_not_found() => Ok(wire::GetInstanceResponse::default()),
-        Some(state) => Ok(wire::GetInstanceResponse {
-            exists: true,
-            workflow_state: Some(state?),
-        }),
-        None => Err(ApiError::new(ApiCode::Unavailable, "the node is stopping")),
+    let found = match api.node.closing.run_until_cancelled(waiting).await {
+        Some(Err(purged)) if purged.is_not_found() => return Ok(Default::default()),
+        Some(found) => found?,
+        None => return Err(ApiError::new(ApiCode::Unavailable, "the node is stopping")),
+    };
+    if found.lacks_payloads {
+        let response = api.workflows.large_response(instance.key(), &found.state);
+        *shared = Some(Box::pin(response).await?);
     }
+
+    Ok(wire::GetInstanceResponse {
+        exists: true,
+        workflow_state: Some(found.state),
+    })
 }
 
 async fn raise(

@@ -8,6 +8,7 @@ use callboard_base::tasks::Tasks;
 use callboard_workflow_core::keys::WorkflowApp;
 use callboard_workflow_core::requests::InstanceChange;
 
+use super::backlog::Backlog;
 use super::memory::InstanceMemory;
 use crate::access::WorkflowAccess;
 use crate::client::InstanceClient;
@@ -49,6 +50,7 @@ pub(crate) struct WorkflowContext {
     pub notes: Arc<TelemetryForwarder>,
     pub suspects: Arc<SuspectsByEpoch>,
     pub memory: Arc<InstanceMemory>,
+    pub backlog: Arc<Backlog>,
     pub message_lanes: KeyedLanes<(WorkflowApp, MessageLane), MAX_MESSAGES_PER_APP>,
     pub tasks: Tasks,
 }

@@ -2,21 +2,25 @@
 //! sent to workers, and its messages to other instances, until their outcomes are known.
 //!
 //! All of this may be dropped at any time: the stored rows say what is open, and the instance's
-//! wake-ups (reminders that stay due while it has work) send it again.
+//! wake-ups (reminders that stay due while it has work) or its queue entries send it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_proto::taskhub::{OrchestrationStatus, TaskFailureDetails, WorkflowResponse};
+use callboard_types::ActorKey;
+use callboard_workflow_core::events::access_denied;
 use callboard_workflow_core::execution::Execution;
 use callboard_workflow_core::instance::WorkflowInstance;
 use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::outbox::{InstanceMessage, MessageOutcome, required_permission};
+use callboard_workflow_core::queue::{DueWork, QueueEntry, WorkQueueName};
 use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
 use callboard_workflow_core::requests::{InstanceOperation, InstancePrecondition, TaskResult};
-use callboard_workflow_core::workers::WorkerDirectory;
+use callboard_workflow_core::stall::{Stall, StallKind};
+use callboard_workflow_core::worker_response::ResponseFit;
+use callboard_workflow_core::workers::{WorkerAddress, WorkerDirectory};
 use futures_util::future::{AbortHandle, Abortable, BoxFuture, OptionFuture, abortable};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -25,8 +29,9 @@ use prost::Message;
 use super::context::{MessageLane, WorkflowContext};
 use crate::access::AccessRefusal;
 use crate::error::Error;
-use crate::protocol::WorkflowStateRead;
-use crate::workers::{ActivityStart, DispatchError};
+use crate::lines::Place;
+use crate::protocol::{DeclinedActivity, WorkflowStateRead};
+use crate::workers::{ActivityAttempt, ActivityEnd, DispatchError, TurnResponse};
 
 /// The maximum number of messages that one instance has in flight.
 const MAX_MESSAGES: usize = 32;
@@ -45,23 +50,16 @@ const MAX_ACTIVITY_BYTES: usize = 32 << 20;
 /// result is not among these: it arrives as a request, maybe at a later owner.
 pub(super) enum FlightEnd {
     Turn(
-        Result<Box<WorkflowResponse>, DispatchError>,
+        Result<Box<TurnResponse>, DispatchError>,
         Arc<WorkerDirectory>,
     ),
     Activity {
         id: i32,
         app: String,
-        /// `Ok` is the failure of an activity that an access policy has denied.
-        denial: Result<Box<TaskFailureDetails>, DispatchError>,
+        end: Result<ActivityEnd, DispatchError>,
         workers: Arc<WorkerDirectory>,
     },
     Message(Box<InstanceMessage>, MessageOutcome),
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum WorkerJob {
-    Turn,
-    Activity(i32),
 }
 
 /// The work that one instance has in flight.
@@ -69,6 +67,8 @@ pub(super) struct InstanceFlights {
     context: Arc<WorkflowContext>,
     key: InstanceKey,
     work: ExecutionFlights,
+    /// The places that the backlog has reserved for the instance's work.
+    grants: Vec<(WorkQueueName, Place)>,
     messages: FuturesUnordered<BoxFuture<'static, FlightEnd>>,
 }
 
@@ -82,9 +82,11 @@ struct ExecutionFlights {
     running: BTreeMap<i32, (AbortHandle, usize)>,
     /// Activities that a worker may have from an earlier attempt.
     maybe_running: BTreeSet<i32>,
-    /// Work that was refused, with the workers of that time. It is tried again when those of its
-    /// app have changed.
-    refused: BTreeMap<WorkerJob, Arc<WorkerDirectory>>,
+    /// For each activity, the workers that do not know it.
+    declined: BTreeMap<i32, Vec<WorkerAddress>>,
+    /// The activities, and the turn as `None`, that the workers of some moment could not do. They
+    /// are tried again when those of their app have changed.
+    refused: BTreeMap<Option<i32>, Arc<WorkerDirectory>>,
 }
 
 impl InstanceFlights {
@@ -98,8 +100,8 @@ impl InstanceFlights {
             execution_id: execution.map_or("", Execution::id).to_owned(),
             maybe_running: execution
                 .into_iter()
-                .flat_map(Execution::open_activities)
-                .map(|(id, _)| id)
+                .flat_map(Execution::due_activities)
+                .filter_map(|work| work.task)
                 .collect(),
             ..ExecutionFlights::default()
         };
@@ -108,6 +110,7 @@ impl InstanceFlights {
             context,
             key,
             work,
+            grants: Vec::new(),
             messages: FuturesUnordered::new(),
         }
     }
@@ -151,14 +154,59 @@ impl InstanceFlights {
             .extract_if(.., |id, _| !execution.is_open(*id))
         {
             self.work.maybe_running.remove(&id);
+            self.work.declined.remove(&id);
             activity.abort();
         }
     }
 
-    pub fn send_turn(&mut self, instance: &mut WorkflowInstance, workers: &Arc<WorkerDirectory>) {
-        if self.has_turn() || !self.can_send(WorkerJob::Turn, &self.key.app, workers) {
-            return;
+    /// Keeps a place that the backlog has reserved for the work of a queue entry.
+    pub fn grant(&mut self, entry: &ActorKey, place: Place) {
+        self.grants
+            .extend(WorkQueueName::from_key(entry).map(|queue| (queue, place)));
+    }
+
+    /// Gives up the reserved places that no work has taken.
+    pub fn revoke_grants(&mut self) {
+        self.grants.clear();
+    }
+
+    pub fn forget_refusals(&mut self) {
+        self.work.refused.clear();
+    }
+
+    /// Whether the current workers of its app are known to be unable to do this work.
+    pub fn is_refused(&self, work: &DueWork<'_>, workers: &WorkerDirectory) -> bool {
+        let version = |workers: &WorkerDirectory| workers.version(&self.key.namespace, work.app);
+        let tried = self.work.refused.get(&work.task);
+        tried.is_some_and(|tried| version(tried) == version(workers))
+    }
+
+    /// Returns a predicate for the work that is not in flight, and that a worker could do.
+    ///
+    /// While the instance is at its limit of activities in flight, further ones do not count: they
+    /// follow when those end.
+    pub fn unsent_work<'a>(
+        &'a self,
+        workers: &'a WorkerDirectory,
+    ) -> impl Fn(&Execution, &DueWork<'_>) -> bool + 'a {
+        let is_at_limit = self.memory_bytes() > MAX_ACTIVITY_BYTES;
+        move |execution, work| {
+            !(is_at_limit && work.task.is_some()) && self.is_unsent(execution, work, workers)
         }
+    }
+
+    pub fn send_turn(&mut self, instance: &mut WorkflowInstance, workers: &Arc<WorkerDirectory>) {
+        let app = self.key.app.clone();
+        let Some(execution) = instance.execution() else {
+            return;
+        };
+        let turn = execution.due_turn(&app);
+        let turn = turn.filter(|turn| self.can_send(execution, turn, workers));
+        let Some(mut place) = turn.and_then(|turn| self.enter_queue(&turn)) else {
+            return;
+        };
+        place.add_bytes(instance.memory_bytes());
+
         let Some(request) = instance.begin_turn(clock::wall()) else {
             return;
         };
@@ -167,65 +215,114 @@ impl InstanceFlights {
         };
 
         let name = execution.name().to_owned();
-        let fits_history = execution.version_check();
+        let check = execution.response_check();
         let context = self.context.clone();
         let key = self.key.clone();
         let workers = workers.clone();
         self.work.turn = Some(Box::pin(async move {
             let response = context
                 .workers
-                .run_turn(&key, &name, &request, fits_history)
+                .run_turn(&key, &name, &request, place, check)
                 .await;
             FlightEnd::Turn(response.map(Box::new), workers)
         }));
     }
 
-    pub fn send_activities(&mut self, execution: &Execution, workers: &Arc<WorkerDirectory>) {
+    pub fn send_activities(&mut self, instance: &WorkflowInstance, workers: &Arc<WorkerDirectory>) {
+        let Some(execution) = instance.execution() else {
+            return;
+        };
+
         let mut memory = self.memory_bytes();
-        for (id, app) in execution.open_activities() {
+        let mut full_queues = Vec::<QueueEntry>::new();
+        for work in execution.due_activities() {
             if memory > MAX_ACTIVITY_BYTES {
                 return;
             }
-            if self.work.running.contains_key(&id)
-                || !self.can_send(WorkerJob::Activity(id), app, workers)
+            if full_queues.iter().any(|queue| queue.covers(&work))
+                || !self.can_send(execution, &work, workers)
             {
                 continue;
             }
-            let Some(request) = execution.activity_request(id) else {
+            let Some(mut place) = self.enter_queue(&work) else {
+                full_queues.push(QueueEntry::new(&work));
                 continue;
             };
 
-            let bytes = ACTIVITY_BYTES + request.encoded_len();
-            let is_first_attempt = self.work.maybe_running.insert(id);
-            let start = if is_first_attempt {
-                ActivityStart::Fresh
-            } else {
-                ActivityStart::MaybeRunning
-            };
-
-            let context = self.context.clone();
-            let key = self.key.clone();
-            let app = app.to_owned();
-            let workers = workers.clone();
-            let activity = async move {
-                let denial = context
-                    .workers
-                    .run_activity(&key, &app, &request, start)
-                    .await
-                    .map(Box::new);
-                FlightEnd::Activity {
-                    id,
-                    app,
-                    denial,
-                    workers,
-                }
-            };
-
-            let (activity, handle) = abortable(activity.boxed());
-            self.work.activities.push(activity);
-            self.work.running.insert(id, (handle, bytes));
-            memory += bytes;
+            if self.work.running.is_empty() {
+                // The instance stays in memory for the sake of this activity.
+                place.add_bytes(instance.memory_bytes());
+            }
+            memory += self
+                .send_activity(execution, &work, place, workers)
+                .unwrap_or(0);
         }
+    }
+
+    /// Sends one activity, and returns the memory that it needs.
+    fn send_activity(
+        &mut self,
+        execution: &Execution,
+        work: &DueWork<'_>,
+        mut place: Place,
+        workers: &Arc<WorkerDirectory>,
+    ) -> Option<usize> {
+        let id = work.task?;
+        let request = execution.activity_request(id)?;
+        let bytes = ACTIVITY_BYTES + request.encoded_len();
+        place.add_bytes(bytes);
+
+        let is_first_attempt = self.work.maybe_running.insert(id);
+        let attempt = ActivityAttempt {
+            may_be_running: !is_first_attempt,
+            losses: execution.losses(id),
+            declined_by: self.work.declined.get(&id).cloned().unwrap_or_default(),
+        };
+
+        let context = self.context.clone();
+        let key = self.key.clone();
+        let app = work.app.to_owned();
+        let workers = workers.clone();
+        let activity = async move {
+            let end = context
+                .workers
+                .run_activity(&key, &app, &request, place, attempt)
+                .await;
+            FlightEnd::Activity {
+                id,
+                app,
+                end,
+                workers,
+            }
+        };
+
+        let (activity, handle) = abortable(activity.boxed());
+        self.work.activities.push(activity);
+        self.work.running.insert(id, (handle, bytes));
+        Some(bytes)
+    }
+
+    /// Returns a place in the line of the work's queue, or `None` if the work must wait on disk.
+    fn enter_queue(&mut self, work: &DueWork<'_>) -> Option<Place> {
+        let queue = work.queue(&self.key.namespace);
+        if let Some(index) = self
+            .grants
+            .iter()
+            .position(|(granted, _)| *granted == queue)
+        {
+            let (_, place) = self.grants.swap_remove(index);
+            return Some(place);
+        }
+
+        let backlog = &self.context.backlog;
+        if work
+            .task
+            .is_some_and(|id| self.work.declined.contains_key(&id))
+        {
+            // It has had its place. On disk, it would forget which workers do not know it.
+            return Some(backlog.line(queue).join(work.since));
+        }
+        backlog.try_enter(queue, work.since)
     }
 
     /// Gives up the messages that are in flight, so that the starts of children leave with their
@@ -289,32 +386,31 @@ impl InstanceFlights {
             FlightEnd::Turn(response, workers) => {
                 self.work.turn = None;
                 match response {
-                    Ok(response) => self.on_response(*response, workers, instance),
-                    Err(error) => self.on_refusal(WorkerJob::Turn, &error, workers, instance),
+                    Ok(turn) => self.on_response(*turn, workers, instance),
+                    Err(error) => self.on_refusal(None, &error, workers, instance),
                 }
             }
             FlightEnd::Activity {
                 id,
                 app,
-                denial,
+                end,
                 workers,
             } => {
                 self.work.running.remove(&id);
-                match denial {
-                    Ok(failure_details) => {
-                        let execution_id = self.work.execution_id.clone();
+                match end {
+                    Ok(ActivityEnd::Denied) => {
                         let result = TaskResult {
-                            execution_id,
+                            execution_id: self.work.execution_id.clone(),
                             task_id: id,
                             app,
-                            failure: Some(*failure_details),
+                            failure: Some(access_denied()),
                             ..Default::default()
                         };
                         instance.finish_task(result, clock::wall());
                     }
-                    Err(error) => {
-                        self.on_refusal(WorkerJob::Activity(id), &error, workers, instance)
-                    }
+                    Ok(ActivityEnd::LostEarly) => instance.count_loss(id, clock::wall()),
+                    Ok(ActivityEnd::Lost) => {}
+                    Err(error) => self.on_refusal(Some(id), &error, workers, instance),
                 }
             }
             FlightEnd::Message(message, outcome) => {
@@ -323,51 +419,141 @@ impl InstanceFlights {
         }
     }
 
-    fn on_response(
+    /// Takes the failure of an activity that its worker does not know. It counts only when no
+    /// worker knows the activity, and no deployment is in progress.
+    pub fn on_decline(
         &mut self,
-        response: WorkflowResponse,
-        workers: Arc<WorkerDirectory>,
+        DeclinedActivity {
+            result,
+            node,
+            stream,
+        }: DeclinedActivity,
+        workers: &Arc<WorkerDirectory>,
         instance: &mut WorkflowInstance,
     ) {
-        instance.finish_turn(response, clock::wall());
-        if instance
-            .execution()
-            .is_some_and(|execution| execution.status() == OrchestrationStatus::Stalled)
-        {
-            self.work.refused.insert(WorkerJob::Turn, workers);
-        } else {
-            // The turn has ended any stall. Retry refused activities, so that one that is too large
-            // stalls the instance again.
-            self.work.refused.clear();
-        }
-    }
+        let id = result.task_id;
+        let Some((request, created)) = instance.execution().and_then(|execution| {
+            let mut activities = execution.due_activities();
+            let is_open = execution.id() == result.execution_id
+                && activities.any(|work| work.task == Some(id) && work.app == result.app);
+            Some((
+                execution.activity_request(id).filter(|_| is_open)?,
+                execution.created(),
+            ))
+        }) else {
+            return;
+        };
 
-    fn on_refusal(
-        &mut self,
-        job: WorkerJob,
-        error: &DispatchError,
-        workers: Arc<WorkerDirectory>,
-        instance: &mut WorkflowInstance,
-    ) {
-        self.work.refused.insert(job, workers);
-        match error {
-            DispatchError::NoWorker => {}
-            // Dapr's protocol has no stall reason for a malformed response. The description names
-            // the cause.
-            DispatchError::TooLarge { .. } | DispatchError::Unreadable(_) => {
-                instance.stall_for_size(&error.to_string(), clock::wall())
+        if let Some((activity, _)) = self.work.running.remove(&id) {
+            activity.abort();
+        }
+
+        let namespace = &self.key.namespace;
+        let declined = self.work.declined.entry(id).or_default();
+        let (current_decliners, untried): (Vec<_>, Vec<_>) = workers
+            .workers(namespace, &result.app)
+            .filter(|(_, offer)| request.encoded_len() <= offer.max_bytes)
+            .map(|(worker, _)| worker)
+            .partition(|worker| {
+                declined.contains(worker) || (worker.node.0, worker.stream) == (node, stream)
+            });
+        *declined = current_decliners;
+        if !untried.is_empty() {
+            return;
+        }
+
+        let now = clock::wall();
+        match workers.grace_end(namespace, &result.app, created, now) {
+            Some(end) => {
+                self.work.refused.insert(Some(id), workers.clone());
+                instance.stall(&Stall::not_registered("activity", &request.name, end), now);
+            }
+            None => {
+                self.work.declined.remove(&id);
+                instance.finish_task(result, now);
             }
         }
     }
 
-    fn can_send(&self, job: WorkerJob, app: &str, workers: &Arc<WorkerDirectory>) -> bool {
-        let version = workers.version(&self.key.namespace, app);
-        let is_refused = self
-            .work
-            .refused
-            .get(&job)
-            .is_some_and(|tried| tried.version(&self.key.namespace, app) == version);
-        !is_refused && workers.has_workers(&self.key.namespace, app)
+    fn on_response(
+        &mut self,
+        TurnResponse { response, fit }: TurnResponse,
+        workers: Arc<WorkerDirectory>,
+        instance: &mut WorkflowInstance,
+    ) {
+        let now = clock::wall();
+        match self.stall_for_deployment(&fit, instance) {
+            Some(stall) => instance.stall(&stall, now),
+            None => instance.finish_turn(response, now),
+        }
+
+        // An activity that crashes its workers keeps the instance stalled, but holds up no turn.
+        let stall = instance.execution().and_then(Execution::stall_kind);
+        if stall.is_some_and(|kind| kind != StallKind::Crashes) {
+            self.work.refused.insert(None, workers);
+        } else {
+            // The turn has ended any stall. Retry refused activities, so that one that still cannot
+            // run stalls the instance again.
+            self.forget_refusals();
+        }
+    }
+
+    /// Returns a stall if no worker knows the workflow, but a deployment may still bring one.
+    fn stall_for_deployment(
+        &self,
+        fit: &ResponseFit,
+        instance: &WorkflowInstance,
+    ) -> Option<Stall> {
+        let execution = instance
+            .execution()
+            .filter(|_| *fit == ResponseFit::NotRegistered)?;
+        let InstanceKey { namespace, app, .. } = &self.key;
+
+        let workers = self.context.workers.directory().borrow().clone();
+        let end = workers.grace_end(namespace, app, execution.created(), clock::wall())?;
+        Some(Stall::not_registered("workflow", execution.name(), end))
+    }
+
+    fn on_refusal(
+        &mut self,
+        task: Option<i32>,
+        error: &DispatchError,
+        workers: Arc<WorkerDirectory>,
+        instance: &mut WorkflowInstance,
+    ) {
+        match error {
+            // The work waits in its queue.
+            DispatchError::NoWorker => {}
+            // Dapr's protocol has no stall reason for a malformed response. The description names
+            // the cause.
+            DispatchError::TooLarge { .. } | DispatchError::Unreadable(_) => {
+                self.work.refused.insert(task, workers);
+                instance.stall(&StallKind::PayloadSize.because(error), clock::wall())
+            }
+        }
+    }
+
+    fn is_unsent(
+        &self,
+        execution: &Execution,
+        work: &DueWork<'_>,
+        workers: &WorkerDirectory,
+    ) -> bool {
+        let is_in_flight = match work.task {
+            Some(id) => self.work.running.contains_key(&id),
+            None => self.has_turn(),
+        };
+        !is_in_flight && !execution.holds_back(work) && !self.is_refused(work, workers)
+    }
+
+    fn can_send(
+        &self,
+        execution: &Execution,
+        work: &DueWork<'_>,
+        workers: &WorkerDirectory,
+    ) -> bool {
+        self.is_unsent(execution, work, workers)
+            && workers.has_workers(&self.key.namespace, work.app)
     }
 }
 

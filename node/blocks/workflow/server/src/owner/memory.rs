@@ -1,7 +1,8 @@
 //! The memory budget of all workflow instances of a node. An app may use at most a multiple of what
-//! is still free, so it always leaves memory for others.
+//! is still free, so it always leaves memory for others. The instances of one workflow may use
+//! less than their app, so they leave memory for its other workflows.
 //!
-//! An app is throttled in stages. First its instances begin no work, and wait on disk. Then those
+//! Both are throttled in stages. First their instances begin no work, and wait on disk. Then those
 //! that grow are dropped from memory. Only a flood of requests is refused.
 
 use std::collections::BTreeMap;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 
 use callboard_workflow_core::keys::WorkflowApp;
 use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_64;
 
 const BUDGET_BYTES: usize = 256 << 20;
 /// The memory of the task and the mailbox of an instance. This limits their number, too.
@@ -18,44 +20,67 @@ const INSTANCE_BYTES: usize = 16 << 10;
 /// have.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum MemoryPurpose {
-    BeginWork = 1,
-    Grow = 2,
-    TakeRequest = 3,
+    BeginWork = 2,
+    Grow = 3,
+    TakeRequest = 4,
 }
 
-/// Accounts for the memory of the node's instances, by app.
+/// Accounts for the memory of the node's instances, by app and by workflow.
 #[derive(Default)]
 pub(crate) struct InstanceMemory(Mutex<InstanceMemoryUsage>);
 
 #[derive(Default)]
 struct InstanceMemoryUsage {
     total: usize,
-    by_app: BTreeMap<WorkflowApp, usize>,
+    by_app: BTreeMap<WorkflowApp, AppMemoryUsage>,
+}
+
+#[derive(Default)]
+struct AppMemoryUsage {
+    total: usize,
+    /// By a digest of the workflow's name.
+    by_workflow: BTreeMap<u64, usize>,
 }
 
 /// The memory of one instance. It counts until this is dropped.
 pub(super) struct InstanceCharge {
     memory: Arc<InstanceMemory>,
     app: WorkflowApp,
+    workflow: u64,
     bytes: usize,
+}
+
+impl InstanceMemoryUsage {
+    fn free_bytes(&self) -> usize {
+        BUDGET_BYTES.saturating_sub(self.total)
+    }
+
+    fn workflow_limit(&self, purpose: MemoryPurpose) -> usize {
+        match purpose {
+            MemoryPurpose::BeginWork => self.free_bytes() / 2,
+            MemoryPurpose::Grow | MemoryPurpose::TakeRequest => self.free_bytes(),
+        }
+    }
+
+    fn allows(&self, app: &WorkflowApp, purpose: MemoryPurpose) -> bool {
+        let app_bytes = self.by_app.get(app).map_or(0, |used| used.total);
+        app_bytes < purpose as usize * self.free_bytes()
+    }
 }
 
 impl InstanceMemory {
     pub(super) fn allows(&self, app: &WorkflowApp, purpose: MemoryPurpose) -> bool {
-        let used = self.0.lock();
-        let app_bytes = used.by_app.get(app).copied().unwrap_or(0);
-        let free_bytes = BUDGET_BYTES.saturating_sub(used.total);
-        app_bytes < purpose as usize * free_bytes
+        self.0.lock().allows(app, purpose)
     }
 
-    /// The apps that can begin no work, or hardly any: an app with a backlog is often just below
-    /// its limit.
+    /// The apps of which a workflow can begin no work, or hardly any: one with a backlog is often
+    /// just below its limit.
     pub fn full_apps(&self) -> Vec<WorkflowApp> {
         let used = self.0.lock();
-        let near_limit = BUDGET_BYTES.saturating_sub(used.total) / 4 * 3;
+        let near_limit = used.workflow_limit(MemoryPurpose::BeginWork) / 4 * 3;
         used.by_app
             .iter()
-            .filter(|(_, bytes)| **bytes >= near_limit)
+            .filter(|(_, app)| app.by_workflow.values().any(|bytes| *bytes >= near_limit))
             .map(|(app, _)| app.clone())
             .collect()
     }
@@ -69,36 +94,65 @@ impl InstanceMemory {
         let mut charge = InstanceCharge {
             memory: self.clone(),
             app,
+            workflow: 0,
             bytes: 0,
         };
-        charge.set(INSTANCE_BYTES);
+        charge.set(0, INSTANCE_BYTES);
         Some(charge)
     }
 }
 
 impl InstanceCharge {
-    /// Counts the size of the instance. Returns whether it may continue its work.
-    pub fn resize(&mut self, bytes: usize) -> bool {
+    /// Counts the size of the instance, which runs this workflow. Returns whether it may continue
+    /// its work.
+    pub fn resize(&mut self, workflow: &str, bytes: usize) -> bool {
         let previous = self.bytes;
-        self.set(INSTANCE_BYTES + bytes);
-        self.bytes <= previous || self.memory.allows(&self.app, MemoryPurpose::Grow)
+        self.set(xxh3_64(workflow.as_bytes()), INSTANCE_BYTES + bytes);
+        self.bytes <= previous || self.allows(MemoryPurpose::Grow)
     }
 
-    fn set(&mut self, bytes: usize) {
+    /// Whether the instance may begin work.
+    pub fn may_begin(&self) -> bool {
+        self.allows(MemoryPurpose::BeginWork)
+    }
+
+    /// Whether its app, and the other instances of its workflow, are within their limits.
+    fn allows(&self, purpose: MemoryPurpose) -> bool {
+        let used = self.memory.0.lock();
+        let app = used.by_app.get(&self.app);
+        let workflow_bytes = app.and_then(|app| app.by_workflow.get(&self.workflow));
+        let others = workflow_bytes.map_or(0, |bytes| bytes - self.bytes);
+        used.allows(&self.app, purpose) && others < used.workflow_limit(purpose)
+    }
+
+    fn set(&mut self, workflow: u64, bytes: usize) {
+        if (workflow, bytes) == (self.workflow, self.bytes) {
+            return;
+        }
+
         let mut used = self.memory.0.lock();
         used.total = used.total - self.bytes + bytes;
-        let app_bytes = used.by_app.entry(self.app.clone()).or_default();
-        *app_bytes = *app_bytes - self.bytes + bytes;
-        if *app_bytes == 0 {
+        let app = used.by_app.entry(self.app.clone()).or_default();
+        app.total = app.total - self.bytes + bytes;
+
+        *app.by_workflow.entry(workflow).or_default() += bytes;
+        let former = app.by_workflow.entry(self.workflow).or_default();
+        *former -= self.bytes;
+        if *former == 0 {
+            app.by_workflow.remove(&self.workflow);
+        }
+        if app.total == 0 {
             used.by_app.remove(&self.app);
         }
+
+        self.workflow = workflow;
         self.bytes = bytes;
     }
 }
 
 impl Drop for InstanceCharge {
     fn drop(&mut self) {
-        self.set(0);
+        self.set(self.workflow, 0);
     }
 }
 
@@ -112,15 +166,31 @@ mod tests {
         let [busy, other] = ["busy", "other"].map(|app| WorkflowApp::new("default", app));
         let mut large = room.try_admit(busy.clone()).unwrap();
         assert_eq!(room.full_apps(), []);
-        assert!(large.resize(BUDGET_BYTES / 2));
+
+        assert!(large.resize("order", BUDGET_BYTES / 10 * 7));
         assert_eq!(room.full_apps(), std::slice::from_ref(&busy));
         assert!(!room.allows(&busy, MemoryPurpose::BeginWork));
-        assert!(!large.resize(BUDGET_BYTES / 10 * 7));
+        assert!(!large.resize("order", BUDGET_BYTES / 4 * 3));
+
         let flood: Vec<_> = std::iter::from_fn(|| room.try_admit(busy.clone())).collect();
         assert_eq!(flood.len(), BUDGET_BYTES / 20 / INSTANCE_BYTES);
         assert!(room.allows(&other, MemoryPurpose::BeginWork));
+
         drop((large, flood));
         assert!(room.0.lock().by_app.is_empty());
         assert_eq!(room.0.lock().total, 0);
+    }
+
+    #[test]
+    fn a_workflow_leaves_room_for_the_other_workflows_of_its_app() {
+        let room = Arc::new(InstanceMemory::default());
+        let begin = |workflow| {
+            let mut charge = room.try_admit(WorkflowApp::new("default", "shop"))?;
+            (charge.resize(workflow, 1 << 20) && charge.may_begin()).then_some(charge)
+        };
+
+        let imports: Vec<_> = std::iter::from_fn(|| begin("import")).collect();
+        assert!((80..90).contains(&imports.len()), "{}", imports.len());
+        assert!(begin("order").is_some());
     }
 }

@@ -6,9 +6,10 @@
 //! open. While the instance is in memory, the wake-up is *held*: it does not fire until this
 //! service asks.
 //!
-//! An instance leaves memory with open work for two reasons, and the wake-ups fire again when the
-//! reason is gone: the workers cannot do the work, or the work is postponed for lack of memory or
-//! after an error. The reminders of a corrupt instance are held until an import writes it.
+//! An instance leaves memory with open work for three reasons. If the work must wait for capacity,
+//! for a worker or for memory, it gets an entry in a queue, and the `backlog` loads the instance
+//! again. If the workers cannot do the work, or after an error, the wake-ups fire again when the
+//! reason may be gone. The reminders of a corrupt instance are held until an import writes it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -25,33 +26,43 @@ use callboard_proto::taskhub::WorkflowState;
 use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::{ActorKey, Timestamp};
 use callboard_workflow_core::corruption::CorruptionMark;
+use callboard_workflow_core::events::is_terminal;
 use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
 use callboard_workflow_core::limits::{MAX_INBOX_EVENTS, MAX_OPEN_TASKS};
 use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
 use callboard_workflow_core::requests::{Insistence, InstanceChange, InstanceOperation, Payloads};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot, watch};
+use prost::Message;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::context::WorkflowContext;
 use super::memory::{InstanceCharge, MemoryPurpose};
-use super::runner::{EpochInstances, InstanceMail, InstanceRunner, clone_error, unknown_outcome};
+use super::runner::{
+    EpochInstances, InstanceMail, InstanceRunner, ReplySender, clone_error, unknown_outcome,
+};
 use super::stalls::KnownStalls;
 use super::store::{InstanceFailure, InstanceStore};
-use super::waiters::StatusWaiters;
+use super::waiters::{StatusWaiters, drop_payloads};
+use crate::lines::Place;
 use crate::load::InstanceLoad;
 use crate::protocol::{InstanceCall, InstanceReply, WorkflowOwnerRequest, WorkflowStateRead, busy};
+use crate::search::PartitionScanner;
+use crate::workers::WorkerDirectory;
 
 /// How many requests may wait for the task of one instance.
 const MAILBOX_CAPACITY: usize = MAX_OPEN_TASKS + MAX_INBOX_EVENTS;
 /// After this time a waiter gets the state as it is, and polls again.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
+/// The size of a state above which its waiters do not get its payloads. Each of their nodes fetches
+/// one copy.
+const MAX_AWAITED_STATE_BYTES: usize = 64 << 10;
 /// How long postponed work waits at least.
 const POSTPONE_DELAY: Duration = Duration::from_secs(1);
 
 /// The workflow service of one partition in one epoch.
-struct PartitionWorkflows {
+pub(super) struct PartitionWorkflows {
     /// The node's shared state. It is weak because it holds the actor runtime, which holds this
     /// service.
     context: Weak<WorkflowContext>,
@@ -79,6 +90,8 @@ impl OwnerService for WorkflowContext {
                 store,
                 waiters: StatusWaiters::new(),
                 postponed: watch::Sender::default(),
+                has_queue_entries: Notify::new(),
+                stall_log: RepeatedLine::new(),
             },
             residents: Mutex::default(),
             stalls: Mutex::default(),
@@ -92,28 +105,29 @@ impl OwnerService for WorkflowContext {
 impl EpochService for PartitionWorkflows {
     fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         let end_guard = self.ended.clone().drop_guard();
-        let workers = self
+        let parts = self
             .context
             .upgrade()
-            .map(|context| context.workers.directory());
+            .map(|context| (context.workers.directory(), context.backlog.clone()));
 
         Box::pin(async move {
             let _end_guard = end_guard;
-            let Some(mut workers) = workers else { return };
-            loop {
-                let directory = workers.borrow_and_update().clone();
-                let has_workers =
-                    |app: WorkflowApp| directory.has_workers(&app.namespace, &app.app);
-                self.shared.store.epoch.refire(|actor_type| {
-                    WorkflowApp::from_wake_type(actor_type).is_some_and(has_workers)
-                });
+            let Some((workers, backlog)) = parts else {
+                return;
+            };
+            let scanner = PartitionScanner {
+                epoch: self.epoch().clone(),
+                suspects: self.shared.store.suspects.clone(),
+            };
 
-                tokio::select! {
-                    biased;
-                    Ok(()) = workers.changed() => {}
-                    () = self.wait_for_postponed() => {}
-                }
-            }
+            tokio::join!(
+                backlog.watch(
+                    Arc::downgrade(&self),
+                    &scanner,
+                    &self.shared.has_queue_entries
+                ),
+                self.refire_wake_ups(workers),
+            );
         })
     }
 
@@ -134,6 +148,9 @@ impl EpochService for PartitionWorkflows {
     }
 
     fn on_imported(&self, actor: &ActorKey) {
+        if actor.is_companion() {
+            return self.shared.has_queue_entries.notify_one();
+        }
         let Some(key) = InstanceKey::from_actor(actor) else {
             return;
         };
@@ -150,6 +167,44 @@ impl EpochService for PartitionWorkflows {
 }
 
 impl PartitionWorkflows {
+    pub fn epoch(&self) -> &OwnedEpoch {
+        &self.shared.store.epoch
+    }
+
+    /// Gives the instance of a queue entry a place in that queue's line. The future says whether
+    /// the instance has used the place, or needs none.
+    pub fn dequeue(
+        self: &Arc<Self>,
+        entry: ActorKey,
+        place: Place,
+    ) -> impl Future<Output = bool> + use<> {
+        let (sender, is_used) = oneshot::channel();
+        match InstanceKey::from_actor(&entry) {
+            Some(key) if self.epoch().range().contains(&key.actor()) => {
+                self.try_post(key, InstanceMail::Dequeue(Box::new((entry, place)), sender));
+            }
+            Some(_) | None => drop(sender.send(true)),
+        }
+        async { is_used.await.unwrap_or(false) }
+    }
+
+    /// Lets the wake-ups fire again whenever the workers change, or postponed work may go on.
+    async fn refire_wake_ups(&self, mut workers: watch::Receiver<Arc<WorkerDirectory>>) {
+        loop {
+            let directory = workers.borrow_and_update().clone();
+            let has_workers = |app: WorkflowApp| directory.has_workers(&app.namespace, &app.app);
+            self.epoch().refire(|actor_type| {
+                WorkflowApp::from_wake_type(actor_type).is_some_and(has_workers)
+            });
+
+            tokio::select! {
+                biased;
+                Ok(()) = workers.changed() => {}
+                () = self.wait_for_postponed() => {}
+            }
+        }
+    }
+
     async fn handle_call(self: Arc<Self>, call: InstanceCall) -> Result<InstanceReply, Error> {
         let InstanceCall {
             namespace,
@@ -167,6 +222,10 @@ impl PartitionWorkflows {
                 }
                 Some(WorkflowOwnerRequest::State(read)) => self.state(&key, read).await,
                 Some(WorkflowOwnerRequest::Rows(())) => self.rows(&key).await,
+                Some(WorkflowOwnerRequest::Decline(declined)) => {
+                    let mail = |sender| InstanceMail::Decline(declined, sender);
+                    self.post(key.clone(), mail).await.map_err(Into::into)
+                }
                 None => Ok(InstanceRefusalKind::Invalid
                     .because("the owner cannot read the request")
                     .into()),
@@ -201,8 +260,18 @@ impl PartitionWorkflows {
             return Ok(InstanceReply::default());
         }
 
+        self.post(key, |sender| InstanceMail::Change(change, sender))
+            .await
+    }
+
+    /// Gives a request to the task of an instance, and waits for the response.
+    async fn post(
+        self: Arc<Self>,
+        key: InstanceKey,
+        mail: impl FnOnce(ReplySender) -> InstanceMail,
+    ) -> Result<InstanceReply, Error> {
         let (sender, reply) = oneshot::channel();
-        if !self.try_post(key, InstanceMail::Change(change, sender)) {
+        if !self.try_post(key, mail(sender)) {
             return Ok(busy());
         }
         reply.await.map_err(|_| unknown_outcome())?
@@ -247,7 +316,7 @@ impl PartitionWorkflows {
         mut read: WorkflowStateRead,
     ) -> Result<InstanceReply, InstanceFailure> {
         let waiter = read.awaited.map(|_| self.shared.waiters.join(key));
-        let mut state = self.shared.store.state(key).await?.map(Box::new);
+        let mut state = self.shared.store.state(key).await?.map(Arc::new);
 
         if let Some(mut waiter) = waiter {
             let deadline = clock::runtime() + LONG_POLL_TIMEOUT;
@@ -260,9 +329,12 @@ impl PartitionWorkflows {
                 }
                 read.has_existed = true;
                 // The caller needs only the status of a state that does not end its wait.
-                if let Some(state) = state.as_deref_mut() {
-                    drop_payloads(state);
-                }
+                state = state.map(|state| {
+                    Arc::new(WorkflowState {
+                        workflow_status: state.workflow_status,
+                        ..WorkflowState::default()
+                    })
+                });
                 let Some(waiter) = &mut waiter else {
                     return Ok(busy());
                 };
@@ -275,16 +347,31 @@ impl PartitionWorkflows {
                     next = waiter.next() => state = next,
                     () = tokio::time::sleep_until(deadline) => break,
                 }
+
+                let needs_payloads = |state: &Arc<WorkflowState>| {
+                    let status = state.workflow_status();
+                    read.awaited().is_reached(status) && !is_terminal(status)
+                };
+                if read.payloads() == Payloads::With && state.as_ref().is_some_and(needs_payloads) {
+                    state = self.shared.store.state(key).await?.map(Arc::new);
+                }
             }
         }
 
-        if read.payloads() == Payloads::Without
+        let mut state = state.map(|state| Box::new(Arc::unwrap_or_clone(state)));
+        let is_large = |state: &WorkflowState| state.encoded_len() > MAX_AWAITED_STATE_BYTES;
+        let lacks_payloads = read.payloads() == Payloads::With
+            && read.awaited.is_some()
+            && state.as_deref().is_some_and(is_large);
+
+        if (lacks_payloads || read.payloads() == Payloads::Without)
             && let Some(state) = &mut state
         {
             drop_payloads(state);
         }
         Ok(InstanceReply {
             state,
+            lacks_payloads,
             ..InstanceReply::default()
         })
     }
@@ -324,8 +411,12 @@ impl PartitionWorkflows {
             .workers
             .directory()
             .borrow()
-            .version(&app.namespace, &app.app);
-        if app == worker_app && self.stalls.lock().has_tried(&key, workers_version) {
+            .version(&worker_app.namespace, &worker_app.app);
+        if self
+            .stalls
+            .lock()
+            .has_tried(&key, &worker_app.app, workers_version)
+        {
             return FiringOutcome::Held;
         }
 
@@ -447,9 +538,12 @@ impl PartitionWorkflows {
         match failure {
             InstanceFailure::Corrupt(_) => refuse_as_corrupt(&key, &mut mails),
             InstanceFailure::Owner(error) => {
+                // The last commit may have stored a wake-up or a queue entry.
                 self.shared.postpone(key.workflow_app());
+                self.shared.has_queue_entries.notify_one();
                 while let Ok(mail) = mails.try_recv() {
-                    if let InstanceMail::Change(_, sender) = mail {
+                    if let InstanceMail::Change(_, sender) | InstanceMail::Decline(_, sender) = mail
+                    {
                         let _ = sender.send(Err(clone_error(&error)));
                     }
                 }
@@ -492,18 +586,17 @@ impl PartitionWorkflows {
 fn refuse_as_corrupt(key: &InstanceKey, mails: &mut mpsc::Receiver<InstanceMail>) {
     while let Ok(mail) = mails.try_recv() {
         match mail {
-            InstanceMail::Change(_, sender) | InstanceMail::Alarm(_, sender) => {
+            InstanceMail::Change(_, sender)
+            | InstanceMail::Decline(_, sender)
+            | InstanceMail::Alarm(_, sender) => {
                 let _ = sender.send(Ok(InstanceRefusal::corrupt(key).into()));
             }
             InstanceMail::WakeUp(_, sender) => {
                 let _ = sender.send(FiringOutcome::Held);
             }
+            InstanceMail::Dequeue(_, sender) => {
+                let _ = sender.send(true);
+            }
         }
     }
-}
-
-fn drop_payloads(state: &mut WorkflowState) {
-    state.input = None;
-    state.output = None;
-    state.custom_status = None;
 }

@@ -13,24 +13,27 @@ use std::time::Duration;
 use callboard_actors::owner::{Error, FiringOutcome};
 use callboard_base::clock;
 use callboard_proto::taskhub::OrchestrationStatus;
+use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::{ActorKey, Timestamp};
 use callboard_workflow_core::execution::Execution;
 use callboard_workflow_core::instance::WorkflowInstance;
 use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
 use callboard_workflow_core::requests::{ChangeResponse, InstanceChange};
 use callboard_workflow_core::stored::{InstanceCommit, Uncommitted};
-use callboard_workflow_core::workers::{WorkerDirectory, WorkersVersion};
+use callboard_workflow_core::workers::WorkerDirectory;
 use futures_util::future::OptionFuture;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::context::WorkflowContext;
 use super::flights::{FlightEnd, InstanceFlights};
-use super::memory::{InstanceCharge, MemoryPurpose};
+use super::memory::InstanceCharge;
+use super::stalls::TriedWorkers;
 use super::store::{InstanceFailure, InstanceStore};
 use super::waiters::StatusWaiters;
+use crate::lines::Place;
 use crate::load::InstanceLoad;
-use crate::protocol::InstanceReply;
+use crate::protocol::{DeclinedActivity, InstanceReply};
 
 /// How long a change waits for a turn with which it can share its commit.
 const COMMIT_LINGER: Duration = Duration::from_millis(50);
@@ -42,6 +45,9 @@ pub(super) struct EpochInstances {
     /// Apps with instances that have left their work undone. Their wake-ups fire again when the app
     /// has memory.
     pub postponed: watch::Sender<BTreeSet<WorkflowApp>>,
+    /// Notified when the partition may have got an entry in a queue.
+    pub has_queue_entries: Notify,
+    pub stall_log: RepeatedLine,
 }
 
 impl EpochInstances {
@@ -56,7 +62,11 @@ pub(super) type ReplySender = oneshot::Sender<Result<InstanceReply, Error>>;
 /// A message to the task of an instance.
 pub(super) enum InstanceMail {
     Change(Box<InstanceChange>, ReplySender),
+    Decline(Box<DeclinedActivity>, ReplySender),
     Alarm(Timestamp, ReplySender),
+    /// The key of a queue entry of the instance, with a place in that queue's line. The response
+    /// says whether the place was used, or is not needed.
+    Dequeue(Box<(ActorKey, Place)>, oneshot::Sender<bool>),
     /// A wake-up for the workers of this app.
     WakeUp(Arc<str>, oneshot::Sender<FiringOutcome>),
 }
@@ -72,13 +82,20 @@ pub(super) struct InstanceRunner<'a> {
     charge: InstanceCharge,
     /// Whether the instance has the memory to send work to workers.
     is_admitted: bool,
-    /// The version of its app's workers when it last sent work.
-    tried_workers: WorkersVersion,
+    /// Whether a response has found no memory. The instance then waits in its queue, so that it is
+    /// not replayed again and again.
+    must_queue: bool,
+    /// The workers of the time when it last sent work.
+    tried_workers: Arc<WorkerDirectory>,
     /// The revision of the committed meta row.
     revision: Option<u64>,
     committed_status: Option<OrchestrationStatus>,
     /// The responses that wait for the next commit.
     replies: Vec<(ReplySender, InstanceReply)>,
+    /// The responses for the places that the backlog has granted since the instance last acted.
+    dequeues: Vec<oneshot::Sender<bool>>,
+    /// Whether the backlog may not know the instance's stored queue entries.
+    must_report_entries: bool,
     /// The latest time for the next commit, while changes linger.
     commit_by: Option<Instant>,
 }
@@ -96,8 +113,11 @@ impl<'a> InstanceRunner<'a> {
         let instance = instance?;
         let actor = key.actor();
 
+        let workers = context.workers.directory();
+        let tried_workers = workers.borrow().clone();
+
         Ok(Self {
-            workers: context.workers.directory(),
+            workers,
             flights: InstanceFlights::new(context.clone(), key.clone(), instance.execution()),
             committed_status: instance.execution().map(Execution::status),
             context,
@@ -107,9 +127,12 @@ impl<'a> InstanceRunner<'a> {
             instance,
             charge,
             is_admitted: false,
-            tried_workers: WorkersVersion::default(),
+            must_queue: false,
+            tried_workers,
             revision,
             replies: Vec::new(),
+            dequeues: Vec::new(),
+            must_report_entries: false,
             commit_by: None,
         })
     }
@@ -120,17 +143,24 @@ impl<'a> InstanceRunner<'a> {
         loop {
             // Take only the mail that is already there, so that a flood cannot delay the commit.
             for _ in 0..mailbox.len() {
+                if self.instance.must_commit() {
+                    break;
+                }
                 let Ok(mail) = mailbox.try_recv() else { break };
                 self.on_mail(mail);
             }
 
             self.end_stall();
             self.act()?;
-            if self.is_commit_due() {
+            while self.is_commit_due() {
                 self.commit().await?;
                 self.act()?;
             }
             if self.commit_by.is_none() && self.flights.is_empty() {
+                debug_assert!(
+                    self.instance.uncommitted() == Uncommitted::Nothing,
+                    "an instance leaves memory only after its last commit"
+                );
                 return Ok(());
             }
 
@@ -143,11 +173,15 @@ impl<'a> InstanceRunner<'a> {
         }
     }
 
-    /// Returns the version of the workers that a stalled instance has tried in vain. Call it after
-    /// [`Self::work`].
-    pub fn stalled_with(&self) -> Option<WorkersVersion> {
-        (self.is_admitted && self.committed_status == Some(OrchestrationStatus::Stalled))
-            .then_some(self.tried_workers)
+    /// Returns for each app the version of its workers that a stalled instance has tried in vain.
+    /// Call it after [`Self::work`].
+    pub fn stalled_with(&self) -> Option<TriedWorkers> {
+        let is_stalled = self.committed_status == Some(OrchestrationStatus::Stalled);
+        (self.is_admitted && is_stalled).then(|| {
+            let version = |app: &str| self.tried_workers.version(&self.key.namespace, app);
+            let apps = self.instance.wake_ups().into_iter();
+            apps.map(|app| (version(&app), app)).collect()
+        })
     }
 
     fn on_mail(&mut self, mail: InstanceMail) {
@@ -168,7 +202,23 @@ impl<'a> InstanceRunner<'a> {
                 }
                 self.replies.push((sender, reply));
             }
+            InstanceMail::Decline(declined, sender) => {
+                let workers = self.workers.borrow().clone();
+                self.flights
+                    .on_decline(*declined, &workers, &mut self.instance);
+                self.replies.push((sender, InstanceReply::default()));
+            }
+            InstanceMail::Dequeue(dequeued, sender) => {
+                let (entry, place) = *dequeued;
+                self.instance.on_dequeue(&entry);
+                self.flights.grant(&entry, place);
+                self.dequeues.push(sender);
+                self.must_queue = false;
+                self.must_report_entries = true;
+            }
             InstanceMail::Alarm(due, sender) => {
+                // The alarm may be the time to try stalled work again.
+                self.flights.forget_refusals();
                 let trusted_time = self.shared.store.epoch.trusted_time();
                 self.instance
                     .on_alarm(trusted_time.map_or(due, |now| now.max(due)));
@@ -186,6 +236,15 @@ impl<'a> InstanceRunner<'a> {
     }
 
     async fn on_flight_end(&mut self, end: FlightEnd) -> Result<(), Error> {
+        // A replay can be repeated, so its response is dropped if there is no memory for it.
+        if let FlightEnd::Turn(Ok(turn), _) = &end {
+            self.update_admission(self.instance.response_bytes(&turn.response));
+            if !self.is_admitted {
+                self.must_queue = true;
+                return Ok(());
+            }
+        }
+
         let is_turn = matches!(end, FlightEnd::Turn(..));
         self.refresh_retention();
         self.flights.apply(end, &mut self.instance);
@@ -206,11 +265,10 @@ impl<'a> InstanceRunner<'a> {
 
     fn end_stall(&mut self) {
         let workers = self.workers.borrow().clone();
-        let namespace = &self.key.namespace;
-        self.instance.end_stall(|app, bytes| {
-            workers
-                .workers(namespace, app)
-                .any(|(_, offer)| bytes <= offer.max_bytes)
+        self.instance.end_stall(clock::wall(), |work, bytes| {
+            let mut offers = workers.workers(&self.key.namespace, work.app);
+            offers.any(|(_, offer)| bytes <= offer.max_bytes)
+                && !self.flights.is_refused(work, &workers)
         });
     }
 
@@ -230,23 +288,22 @@ impl<'a> InstanceRunner<'a> {
     fn act(&mut self) -> Result<(), Error> {
         self.shared.store.epoch.check()?;
         self.flights.drop_stale_work(self.instance.execution());
-        self.update_admission();
+        self.update_admission(0);
 
         let workers = self.workers.borrow().clone();
         if self.is_admitted {
-            self.tried_workers = workers.version(&self.key.namespace, &self.key.app);
+            self.tried_workers = workers.clone();
             self.flights.send_turn(&mut self.instance, &workers);
         }
         if self.instance.uncommitted() == Uncommitted::Step {
             return Ok(());
         }
 
-        if self.is_admitted
-            && let Some(execution) = self.instance.execution()
-        {
-            self.flights.send_activities(execution, &workers);
-            self.update_admission();
+        if self.is_admitted {
+            self.flights.send_activities(&self.instance, &workers);
+            self.update_admission(0);
         }
+        self.defer_unsent_work(&workers);
         self.flights.send_messages(&mut self.instance);
 
         for (sender, reply) in self.replies.drain(..) {
@@ -255,20 +312,58 @@ impl<'a> InstanceRunner<'a> {
         Ok(())
     }
 
-    /// Updates the instance's memory charge, and postpones its work if its app is over its limit.
-    fn update_admission(&mut self) {
-        let may_begin = self.is_admitted
-            || self
-                .context
-                .memory
-                .allows(&self.key.workflow_app(), MemoryPurpose::BeginWork);
-        let bytes = self.instance.memory_bytes() + self.flights.memory_bytes();
-        let may_continue = self.charge.resize(bytes);
-        self.is_admitted = may_continue && may_begin;
+    /// Puts the work that could not be sent into its queues, and tells the backlog the outcome.
+    fn defer_unsent_work(&mut self, workers: &WorkerDirectory) {
+        self.instance.defer_work(self.flights.unsent_work(workers));
+
+        let entries = self.instance.queue_entries();
+        self.flights.revoke_grants();
+        for sender in self.dequeues.drain(..) {
+            let _ = sender.send(self.is_admitted || entries.is_empty());
+        }
+
+        if self.must_report_entries && self.instance.uncommitted() == Uncommitted::Nothing {
+            self.must_report_entries = false;
+            for entry in entries {
+                let epoch = &self.shared.store.epoch;
+                self.context
+                    .backlog
+                    .report_entry(epoch, entry.companion_key(&self.key));
+                self.shared.has_queue_entries.notify_one();
+            }
+        }
+    }
+
+    /// Puts the work of an uncommitted step into its queues if it will evidently have to wait
+    /// there. That saves a second commit.
+    fn defer_blocked_work(&mut self) {
+        let workers = self.workers.borrow().clone();
+        let namespace = &self.key.namespace;
+        let is_unsent = self.flights.unsent_work(&workers);
+
+        self.instance.defer_work(|execution, work| {
+            is_unsent(execution, work)
+                && (!self.is_admitted
+                    || !workers.has_workers(namespace, work.app)
+                    || self
+                        .context
+                        .backlog
+                        .oldest_on_disk(&work.queue(namespace))
+                        .is_some())
+        });
+    }
+
+    /// Charges the memory of the instance and `extra_bytes`. If that is too much, the instance
+    /// gives up its work in flight.
+    fn update_admission(&mut self, extra_bytes: usize) {
+        let workflow = self.instance.execution().map_or("", Execution::name);
+        let bytes = self.instance.memory_bytes() + self.flights.memory_bytes() + extra_bytes;
+        let may_continue = self.charge.resize(workflow, bytes);
+        let may_begin = || !self.must_queue && self.charge.may_begin();
+        self.is_admitted = may_continue && (self.is_admitted || may_begin());
 
         if !self.is_admitted {
             self.flights.drop_work();
-            self.shared.postpone(self.key.workflow_app());
         }
     }
 
@@ -276,10 +371,10 @@ impl<'a> InstanceRunner<'a> {
     fn is_commit_due(&mut self) -> bool {
         let may_wait = match self.instance.uncommitted() {
             Uncommitted::Nothing => return false,
-            Uncommitted::Deliveries => true,
+            Uncommitted::Bookkeeping => true,
             Uncommitted::Step => self.flights.has_turn(),
         };
-        if !may_wait {
+        if !may_wait || self.instance.must_commit() {
             return true;
         }
 
@@ -289,6 +384,10 @@ impl<'a> InstanceRunner<'a> {
     }
 
     async fn commit(&mut self) -> Result<(), Error> {
+        if self.instance.uncommitted() == Uncommitted::Step {
+            self.defer_blocked_work();
+        }
+
         let EpochInstances { store, waiters, .. } = self.shared;
         let InstanceCommit {
             ops,
@@ -296,6 +395,7 @@ impl<'a> InstanceRunner<'a> {
             notes,
         } = self.instance.commit(clock::wall());
         self.commit_by = None;
+        self.must_report_entries = true;
 
         if let Err(error) =
             Box::pin(store.commit(&self.actor, self.revision, ops, companions)).await
@@ -313,10 +413,29 @@ impl<'a> InstanceRunner<'a> {
         if self.committed_status != status {
             self.committed_status = status;
             waiters.announce(&self.key, || execution.map(Execution::state));
+            self.log_stall();
         }
 
         self.revision = store.revision(&self.actor).await?;
         Ok(())
+    }
+
+    fn log_stall(&self) {
+        if let Some(reason) = self
+            .instance
+            .execution()
+            .and_then(Execution::stall_description)
+            && let Some(left_out) = self.shared.stall_log.record()
+        {
+            let InstanceKey { app, id, .. } = &self.key;
+            tracing::warn!(
+                app = &**app,
+                id = &**id,
+                reason,
+                left_out,
+                "a workflow has stalled"
+            );
+        }
     }
 }
 

@@ -14,12 +14,15 @@ use xxhash_rust::xxh3::xxh3_128;
 /// wake-ups fire.
 const MAX_STALLS: usize = 16_384;
 
+/// The version of each app's workers that could not do the work of an instance.
+pub(super) type TriedWorkers = Vec<(WorkersVersion, String)>;
+
 /// The workers that each stalled instance has tried, by a digest of its key, which may be long.
 #[derive(Default)]
-pub(super) struct KnownStalls(BTreeMap<u128, WorkersVersion>);
+pub(super) struct KnownStalls(BTreeMap<u128, TriedWorkers>);
 
 impl KnownStalls {
-    pub fn remember(&mut self, key: &InstanceKey, tried: WorkersVersion) {
+    pub fn remember(&mut self, key: &InstanceKey, tried: TriedWorkers) {
         if self.0.len() < MAX_STALLS {
             self.0.insert(digest(key), tried);
         }
@@ -30,8 +33,9 @@ impl KnownStalls {
         self.0.remove(&digest(key));
     }
 
-    pub fn has_tried(&self, key: &InstanceKey, workers: WorkersVersion) -> bool {
-        self.0.get(&digest(key)) == Some(&workers)
+    pub fn has_tried(&self, key: &InstanceKey, app: &str, workers: WorkersVersion) -> bool {
+        let mut tried = self.0.get(&digest(key)).into_iter().flatten();
+        tried.any(|(version, tried_app)| *version == workers && tried_app == app)
     }
 }
 
@@ -47,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stall_counts_until_the_instance_or_the_workers_of_its_own_app_change() {
+    fn a_stall_counts_until_the_instance_or_the_workers_of_that_app_change() {
         let offer = |app: &str, stream| {
             let streams = [(stream, true)].into();
             (
@@ -72,15 +76,16 @@ mod tests {
         let [key, other] = ["a", "b"].map(|id| InstanceKey::new("default", "shop", id));
         let mut stalls = KnownStalls::default();
         let first = with_streams(1, 1);
-        stalls.remember(&key, first);
-        assert!(!stalls.has_tried(&other, first));
-        assert!(stalls.has_tried(&key, with_streams(1, 2)));
-        assert!(!stalls.has_tried(&key, with_streams(2, 2)));
+        stalls.remember(&key, vec![(first, "shop".into())]);
+        assert!(!stalls.has_tried(&key, "bank", first));
+        assert!(!stalls.has_tried(&other, "shop", first));
+        assert!(stalls.has_tried(&key, "shop", with_streams(1, 2)));
+        assert!(!stalls.has_tried(&key, "shop", with_streams(2, 2)));
         assert!(
-            !stalls.has_tried(&key, with_streams(1, 2)),
+            !stalls.has_tried(&key, "shop", with_streams(1, 2)),
             "a worker that was cut off may not have been asked"
         );
         stalls.forget(&key);
-        assert!(!stalls.has_tried(&key, first));
+        assert!(!stalls.has_tried(&key, "shop", first));
     }
 }

@@ -27,6 +27,8 @@ const MAX_INLINE_SIZE: RowLimit = RowLimit {
 };
 /// The maximum number of concurrent loads on blocking threads.
 const MAX_BLOCKING_LOADS: usize = 2;
+/// The maximum number of concurrent reads of states. Each may hold megabytes of payloads.
+const MAX_STATE_READS: usize = 8;
 /// The delay between attempts to settle an unknown outcome.
 const SETTLE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -42,8 +44,9 @@ pub(super) enum InstanceFailure {
 
 pub(super) struct InstanceStore {
     pub epoch: OwnedEpoch,
-    suspects: Arc<CorruptionSuspects>,
+    pub suspects: Arc<CorruptionSuspects>,
     blocking_loads: Semaphore,
+    state_reads: Semaphore,
 }
 
 impl InstanceStore {
@@ -52,6 +55,7 @@ impl InstanceStore {
             epoch,
             suspects,
             blocking_loads: Semaphore::new(MAX_BLOCKING_LOADS),
+            state_reads: Semaphore::new(MAX_STATE_READS),
         }
     }
 
@@ -94,6 +98,7 @@ impl InstanceStore {
     pub async fn state(&self, key: &InstanceKey) -> Result<Option<WorkflowState>, InstanceFailure> {
         let actor = key.actor();
         self.epoch.check_not_restoring(&actor)?;
+        let _permit = self.state_reads.acquire().await;
 
         if let Some(row) = self.row(&actor, META_KEY.to_owned()).await?
             && let Ok(meta) = InstanceMeta::decode(row.value)

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use callboard_base::shares::{FairPermit, FairShares};
 use callboard_proto::taskhub::WorkflowState;
+use callboard_workflow_core::events::is_terminal;
 use callboard_workflow_core::keys::InstanceKey;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -14,7 +15,7 @@ use tokio::sync::watch;
 const MAX_WAITERS: usize = 16_384;
 
 pub(super) struct StatusWaiters {
-    by_instance: Mutex<BTreeMap<InstanceKey, watch::Sender<Option<Box<WorkflowState>>>>>,
+    by_instance: Mutex<BTreeMap<InstanceKey, watch::Sender<Option<Arc<WorkflowState>>>>>,
     permits: Arc<FairShares>,
 }
 
@@ -22,7 +23,7 @@ pub(super) struct StatusWaiter<'a> {
     all: &'a StatusWaiters,
     key: &'a InstanceKey,
     /// The receiver of state changes. It is `None` only during the drop.
-    states: Option<watch::Receiver<Option<Box<WorkflowState>>>>,
+    states: Option<watch::Receiver<Option<Arc<WorkflowState>>>>,
     _permit: FairPermit,
 }
 
@@ -55,15 +56,24 @@ impl StatusWaiters {
     }
 
     /// Announces a committed change of the status. `None`: the instance is purged.
+    ///
+    /// All waiters share one copy of the state. It has payloads only if the instance has ended,
+    /// because it is kept for as long as anyone waits.
     pub fn announce(&self, key: &InstanceKey, state: impl FnOnce() -> Option<WorkflowState>) {
         if let Some(waiters) = self.by_instance.lock().get(key) {
-            waiters.send_replace(state().map(Box::new));
+            let mut state = state();
+            if let Some(state) = &mut state
+                && !is_terminal(state.workflow_status())
+            {
+                drop_payloads(state);
+            }
+            waiters.send_replace(state.map(Arc::new));
         }
     }
 }
 
 impl StatusWaiter<'_> {
-    pub async fn next(&mut self) -> Option<Box<WorkflowState>> {
+    pub async fn next(&mut self) -> Option<Arc<WorkflowState>> {
         let states = self.states.as_mut()?;
         states.changed().await.ok()?;
         states.borrow_and_update().clone()
@@ -80,6 +90,40 @@ impl Drop for StatusWaiter<'_> {
             .is_some_and(watch::Sender::is_closed)
         {
             by_instance.remove(self.key);
+        }
+    }
+}
+
+pub(super) fn drop_payloads(state: &mut WorkflowState) {
+    state.input = None;
+    state.output = None;
+    state.custom_status = None;
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_proto::taskhub::OrchestrationStatus;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn waiters_share_one_state_which_has_payloads_only_at_the_end() {
+        let waiters = StatusWaiters::new();
+        let key = InstanceKey::new("default", "shop", "order");
+        let [mut first, mut second] = [(); 2].map(|()| waiters.join(&key).unwrap());
+
+        for status in [OrchestrationStatus::Running, OrchestrationStatus::Completed] {
+            waiters.announce(&key, || {
+                Some(WorkflowState {
+                    workflow_status: status.into(),
+                    input: Some("large".into()),
+                    ..WorkflowState::default()
+                })
+            });
+
+            let state = first.next().await.unwrap();
+            assert!(Arc::ptr_eq(&state, &second.next().await.unwrap()));
+            assert_eq!(state.input.is_some(), is_terminal(status));
         }
     }
 }

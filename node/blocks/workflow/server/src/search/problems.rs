@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 
 use super::corruption::{self, MarkedInstances};
 use super::scan::PartitionScanner;
-use crate::owner::InstanceMemory;
+use crate::owner::{Backlog, InstanceMemory};
 use crate::problems::{
     WORKFLOW_DAMAGED, WORKFLOWS_STALLED, WORKFLOWS_WITHOUT_MEMORY, WORKFLOWS_WITHOUT_WORKER,
 };
@@ -40,6 +40,7 @@ const KINDS: [ProblemKind; 4] = [
 /// The problems of all partitions that this node owns.
 pub struct WorkflowProblems {
     workers: Workers,
+    backlog: Arc<Backlog>,
     memory: Arc<InstanceMemory>,
     node_problems: NodeProblems,
     by_epoch: Mutex<BTreeMap<(PartitionId, Epoch), Vec<Problem>>>,
@@ -61,11 +62,13 @@ impl Drop for WatchedEpoch<'_> {
 impl WorkflowProblems {
     pub(crate) fn new(
         workers: Workers,
+        backlog: Arc<Backlog>,
         memory: Arc<InstanceMemory>,
         node_problems: NodeProblems,
     ) -> Self {
         Self {
             workers,
+            backlog,
             memory,
             node_problems,
             by_epoch: Mutex::default(),
@@ -101,10 +104,11 @@ impl WorkflowProblems {
             {
                 tracing::warn!(%error, left_out, "the problems of workflows cannot be read");
             }
-            let Ok((now_marked, stalled, apps_with_work)) = result else {
+            let Ok((now_marked, stalled, mut apps_with_work)) = result else {
                 continue;
             };
             marked = now_marked;
+            apps_with_work.extend(self.backlog.awaited_apps(epoch));
 
             let mut problems: Vec<_> = marked
                 .iter()
@@ -127,7 +131,11 @@ impl WorkflowProblems {
             self.report(epoch, problems);
 
             if marked.is_empty() && stalled.is_empty() && apps_with_work.is_empty() {
-                new_work.notified().await;
+                tokio::select! {
+                    biased;
+                    () = new_work.notified() => {}
+                    () = self.backlog.wait_for_entries(epoch) => {}
+                }
             }
         }
     }
@@ -209,8 +217,8 @@ fn memory_problem(WorkflowApp { namespace, app }: &WorkflowApp) -> Problem {
         "workflows of the app {app} in the namespace {namespace} fill its memory, so further \
          ones wait"
     );
-    let advice = "add workers or raise the app's concurrency limits: a workflow that waits for a \
-                  limit keeps its memory";
+    let advice = "pass keys instead of large values, or add storage nodes: an instance keeps its \
+                  memory while its activities run";
     Problem::new(WORKFLOWS_WITHOUT_MEMORY, description, advice)
         .with_subject(format!("{namespace}/{app}"))
 }

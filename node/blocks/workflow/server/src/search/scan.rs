@@ -2,8 +2,8 @@
 //! disk I/O.
 //!
 //! They read *companions*: rows about an instance under keys with an order of their own. These are
-//! its index entry, grouped by status, app and name, and its *wake-ups*, the reminders that say
-//! which apps it has work for. The instance's `meta` row is the truth, so outdated companions are
+//! its index entry, grouped by status, app and name; its *wake-ups*, the reminders that say
+//! which apps it has work for; and its entries in queues. The instance's `meta` row is the truth, so outdated companions are
 //! repaired. A *position* is the sort key of a result.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +21,7 @@ use callboard_types::{ActorKey, COMPANIONS_NAMESPACE, Timestamp};
 use callboard_workflow_core::events::is_terminal;
 use callboard_workflow_core::index::{ENTRY_KEY, app_prefix, status_prefix};
 use callboard_workflow_core::keys::{InstanceKey, WAKE_TYPE_PREFIX, WAKE_UP, WorkflowApp};
+use callboard_workflow_core::queue::{QUEUE_PREFIX, QueuedItems, WorkQueueName, delete_entry};
 use callboard_workflow_core::rows::{InstanceMeta, META_KEY};
 use futures_util::future::join_all;
 use prost::Message;
@@ -34,6 +35,10 @@ pub const MAX_PAGE: usize = 1_024;
 const DIRECT_READ_THRESHOLD: usize = 2_000;
 /// The number of keys read at a time, and of instances sampled for the start time of a problem.
 pub const SCAN_BATCH_SIZE: usize = 128;
+/// The maximum number of queues with stored entries that are served at one time.
+pub const MAX_QUEUES: usize = 4_096;
+/// The number of queue entries that are counted at a time.
+const COUNT_BATCH_SIZE: usize = 1_024;
 /// The maximum number of companions that one scan repairs.
 const MAX_REPAIRS: usize = 256;
 /// The largest instance that is loaded to check its wake-up. A larger one keeps an outdated wake-up
@@ -46,6 +51,18 @@ const STALLED: i32 = OrchestrationStatus::Stalled as i32;
 
 /// The best matches so far, by position.
 type BestMatches = BTreeMap<String, WorkflowMatch>;
+
+/// The stored entries of each queue of a partition.
+pub type QueueCensus = BTreeMap<WorkQueueName, QueueCount>;
+
+/// The stored entries of one queue in one partition.
+pub struct QueueCount {
+    pub first_entry: ActorKey,
+    /// When the oldest item became due.
+    pub oldest: Timestamp,
+    /// The number of turns or activities.
+    pub items: u64,
+}
 
 /// Runs the scans of one epoch.
 pub struct PartitionScanner {
@@ -215,6 +232,66 @@ impl InstanceScan<'_> {
         }
 
         Ok(awaited)
+    }
+
+    /// Counts the entries of each queue. It reads only their keys, apart from the first ones.
+    pub fn queues(&mut self) -> Result<QueueCensus, Error> {
+        let mut census = QueueCensus::new();
+        let mut remaining = group_range(QUEUE_PREFIX);
+
+        while census.len() < MAX_QUEUES
+            && let Some(entry) = self.reader.state_row_actors(&remaining, 1)?.pop()
+        {
+            remaining.start = entry.successor();
+            let (Some(queue), Some(first)) = (
+                WorkQueueName::from_key(&entry),
+                QueuedItems::from_key(&entry),
+            ) else {
+                continue;
+            };
+            // An outdated first entry would report work that does not exist.
+            if !self.check_queue_entry(&entry)? {
+                continue;
+            }
+
+            remaining.start = entry.after_type();
+            let count = QueueCount {
+                items: self.count_queued_items(entry.clone()..entry.after_type())?,
+                oldest: first.since,
+                first_entry: entry,
+            };
+            census.insert(queue, count);
+        }
+        Ok(census)
+    }
+
+    fn count_queued_items(&self, mut remaining: Range<ActorKey>) -> Result<u64, Error> {
+        let mut total = 0;
+        loop {
+            let entries = self.reader.state_row_actors(&remaining, COUNT_BATCH_SIZE)?;
+            let items = entries.iter().filter_map(QueuedItems::from_key);
+            total += items.map(|items| u64::from(items.count)).sum::<u64>();
+
+            let Some(last) = entries.last() else {
+                return Ok(total);
+            };
+            remaining.start = last.successor();
+        }
+    }
+
+    /// Returns whether the instance of a queue entry has that entry. If not, it is deleted.
+    fn check_queue_entry(&mut self, entry: &ActorKey) -> Result<bool, Error> {
+        let Some(key) = InstanceKey::from_actor(entry) else {
+            return Ok(false);
+        };
+        let (meta, revision) = self.read_meta(&key)?;
+
+        let mut current = meta.iter().flat_map(|meta| &meta.queued);
+        let is_current = current.any(|current| current.companion_key(&key) == *entry);
+        if !is_current {
+            self.queue_repair(&key, revision, delete_entry(entry.clone()));
+        }
+        Ok(is_current)
     }
 
     /// Returns whether the stored rows prove that an instance has no work for `app`. Messages and

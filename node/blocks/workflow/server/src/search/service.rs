@@ -152,7 +152,9 @@ impl EpochService for PartitionSearch {
     }
 
     fn on_imported(&self, actor: &ActorKey) {
-        self.scanner.suspects.add(actor);
+        if actor.is_workflow_instance() {
+            self.scanner.suspects.add(actor);
+        }
     }
 
     fn on_applied(&self, effects: &[PartitionEffect]) {

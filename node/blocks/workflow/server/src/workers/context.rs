@@ -1,5 +1,6 @@
 //! The node services that all parts of the `workers` module depend on.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use callboard_base::problems::Problem;
@@ -34,6 +35,18 @@ impl WorkersContext {
     /// Returns the maximum size of a work item: 95 % of `--max-body-size`, as in Dapr.
     pub(super) fn max_item_bytes(&self) -> usize {
         usize::try_from(self.config.http.max_body.saturating_mul(95) / 100).unwrap_or(usize::MAX)
+    }
+
+    /// Returns the other running nodes that may belong to this node's app.
+    pub(super) fn other_app_nodes(&self) -> BTreeSet<NodeId> {
+        let Config {
+            namespace, app_id, ..
+        } = &*self.config;
+        let queries = self.queries.get();
+        let mut nodes =
+            queries.map_or_else(BTreeSet::new, |all| all.nodes_for_app(namespace, app_id));
+        nodes.remove(&self.node);
+        nodes
     }
 
     /// Records a failure of a local worker as a problem.

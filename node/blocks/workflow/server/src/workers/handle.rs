@@ -19,21 +19,26 @@ use callboard_proto::taskhub::{
     WorkflowResponse,
 };
 use callboard_telemetry::metrics::Metrics;
+use callboard_types::NodeId;
 use callboard_workflow_core::keys::InstanceKey;
+use callboard_workflow_core::sdk_errors::SdkError;
+use callboard_workflow_core::worker_response::ResponseFit;
 use callboard_workflow_core::workers::{
     ResponseKey, ResponseMatch, WorkId, WorkKind, WorkerDirectory, WorkerTraits,
 };
-use prost::{DecodeError, Message};
+use prost::Message;
 use tokio::sync::watch;
 
 use super::claims::FindActivity;
 use super::context::WorkersContext;
-use super::dispatch::{ActivityStart, DispatchError, WorkDispatcher};
+use super::dispatch::{ActivityAttempt, ActivityEnd, DispatchError, TurnResponse, WorkDispatcher};
 use super::intake::{WorkIntake, outcome};
 use super::limits::CountAhead;
 use super::offers::{self, WorkersQuery};
+use super::relay::FindItem;
 use super::streams::{OpenWork, ResponseWaiter, TooManyWorkers, WorkItems, WorkerStreams};
 use crate::access;
+use crate::lines::Place;
 
 /// A handle that serves this node's workers and dispatches to the workers of all nodes. Clones
 /// share their state.
@@ -45,7 +50,7 @@ pub struct Workers {
 
 /// The result of an activity, on its way to the owner of its instance.
 #[derive(Debug, Clone)]
-pub struct ActivityResult {
+pub(crate) struct ActivityResult {
     /// The instance.
     pub key: InstanceKey,
     /// The execution that has scheduled the activity.
@@ -55,15 +60,18 @@ pub struct ActivityResult {
     pub sender_app: String,
     /// The worker's response.
     pub response: ActivityResponse,
+    /// The node and the stream of the worker, if it has responded that it does not know the
+    /// activity.
+    pub declined_by: Option<(NodeId, u64)>,
 }
 
 /// The fields of a [`WorkflowResponse`] that name its turn.
 #[derive(Message)]
-struct TurnResponseHead {
+pub(crate) struct TurnResponseHead {
     #[prost(string, tag = "1")]
-    instance_id: String,
+    pub instance_id: String,
     #[prost(string, tag = "4")]
-    completion_token: String,
+    pub completion_token: String,
 }
 
 callboard_network::declare_calls! {
@@ -91,11 +99,13 @@ impl Workers {
         let intake = self.intake.clone();
         let claims = intake.claims.clone();
         let limiter = intake.limiter.clone();
+        let streams = intake.streams.clone();
 
         access::register_handler(handlers, context.config.clone(), context.resources.clone())
             .serve(&self.intake, accept)
             .serve_query(move |_: WorkersQuery| offers::local_offer(&intake))
             .serve_query(move |FindActivity(id): FindActivity| claims.find(&id))
+            .serve_query(move |FindItem(key): FindItem| streams.find(&key))
             .serve_query(move |query: CountAhead| limiter.count_ahead(&query))
     }
 
@@ -151,28 +161,30 @@ impl Workers {
             .has_workers(namespace, app)
     }
 
-    /// Runs a turn on a worker of the instance's app. `request` has the whole history.
+    /// Runs a turn on a worker of the instance's app, once `place` is at the front of its line.
+    /// `request` has the whole history.
     ///
-    /// Workers may run different versions of the app. A response that `fits` refuses is returned
-    /// only if no worker has a better one.
+    /// Workers may run different versions of the app. A response that `check` finds unfit is
+    /// returned only if no worker has a better one.
     ///
     /// # Errors
     ///
     /// No worker can take the turn, or none has a response that can be read.
-    pub async fn run_turn(
+    pub(crate) async fn run_turn(
         &self,
         key: &InstanceKey,
         workflow_name: &str,
         request: &WorkflowRequest,
-        fits: impl Fn(&WorkflowResponse) -> bool,
-    ) -> Result<WorkflowResponse, DispatchError> {
+        place: Place,
+        check: impl Fn(&WorkflowResponse) -> ResponseFit,
+    ) -> Result<TurnResponse, DispatchError> {
         self.dispatcher
-            .run_turn(key, workflow_name, request, fits)
+            .run_turn(key, workflow_name, request, place, check)
             .await
     }
 
-    /// Keeps an activity running at one worker of `target_app`. Returns a failure if the access
-    /// policy refuses it.
+    /// Gives an activity to one worker of `target_app`, once `place` is at the front of its line.
+    /// Returns when the activity has ended without a result.
     ///
     /// The result is delivered separately. The owner drops this future before it acknowledges the
     /// result.
@@ -180,15 +192,16 @@ impl Workers {
     /// # Errors
     ///
     /// No worker can take the activity.
-    pub async fn run_activity(
+    pub(crate) async fn run_activity(
         &self,
         key: &InstanceKey,
         target_app: &str,
         request: &ActivityRequest,
-        start: ActivityStart,
-    ) -> Result<TaskFailureDetails, DispatchError> {
+        place: Place,
+        attempt: ActivityAttempt,
+    ) -> Result<ActivityEnd, DispatchError> {
         self.dispatcher
-            .run_activity(key, target_app, request, start)
+            .run_activity(key, target_app, request, place, attempt)
             .await
     }
 
@@ -219,32 +232,19 @@ impl Workers {
         self.intake.streams.count()
     }
 
-    /// Completes a turn with an encoded [`WorkflowResponse`], which only the owner decodes in full.
-    /// A response without an open turn is ignored.
-    ///
-    /// # Errors
-    ///
-    /// `response` is not a valid protobuf message.
-    pub fn complete_turn(
+    /// Completes a turn with an encoded [`WorkflowResponse`]. A response without an open turn is
+    /// ignored.
+    pub(crate) fn complete_turn(
         &self,
+        head: TurnResponseHead,
         response: Bytes,
         client: Option<SocketAddr>,
-    ) -> Result<(), DecodeError> {
-        let TurnResponseHead {
-            instance_id,
-            completion_token,
-        } = TurnResponseHead::decode(&*response)?;
-
-        self.end_turn(
-            instance_id,
-            &completion_token,
-            client,
-            WorkOutcome {
-                response,
-                ..outcome(Code::Taken)
-            },
-        );
-        Ok(())
+    ) {
+        let taken = WorkOutcome {
+            response,
+            ..outcome(Code::Taken)
+        };
+        self.end_turn(head.instance_id, &head.completion_token, client, taken);
     }
 
     /// Accepts the result of an activity, and calls `store` to deliver it to the instance. If that
@@ -260,11 +260,16 @@ impl Workers {
             task: Some(response.task_id),
             instance: response.instance_id.clone(),
         };
+        let failure = response.failure_details.as_ref();
+        let is_declined = failure.and_then(SdkError::recognize) == Some(SdkError::UnknownActivity);
+
         let (id, stream, work) =
             match streams.match_response(key, &response.completion_token, client) {
                 ResponseMatch::Open(id, stream, work) => (id, stream, work),
-                ResponseMatch::Late(id) => return store(self.activity_result(id, response)).await,
-                ResponseMatch::Ignored => return Ok(()),
+                ResponseMatch::Late(id) if !is_declined => {
+                    return store(self.activity_result(id, response)).await;
+                }
+                ResponseMatch::Late(_) | ResponseMatch::Ignored => return Ok(()),
             };
 
         // The guard is declared before the claim, and so dropped after it. When it announces a
@@ -275,12 +280,18 @@ impl Workers {
             is_stored: false,
         };
         drop(work.permits);
-        let ResponseWaiter::Activity(_claim, mut meter) = work.waiter else {
+        let ResponseWaiter::Activity(claim, mut meter) = work.waiter else {
             return Ok(());
         };
+        // A declined activity has not run, and its owner may offer it to another stream at once.
+        let _claim = Some(claim).filter(|_| !is_declined);
 
         meter.record_response(response.failure_details.as_ref());
-        let result = store(self.activity_result(id, response)).await;
+        let result = store(ActivityResult {
+            declined_by: is_declined.then_some((self.intake.context.node, stream)),
+            ..self.activity_result(id, response)
+        })
+        .await;
         meter.record_stored(&result);
         slot.is_stored = result.is_ok();
         result
@@ -369,6 +380,7 @@ impl Workers {
             execution_id: id.execution,
             sender_app: config.app_id.clone(),
             response,
+            declined_by: None,
         }
     }
 }

@@ -4,6 +4,7 @@
 //! that joins elsewhere gets its share, and the items of a terminated instance never begin.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use callboard_base::clock;
@@ -12,7 +13,8 @@ use callboard_proto::calls::work_outcome::Code;
 use callboard_proto::calls::{AssignWork, WorkOutcome};
 use callboard_proto::taskhub::work_item::Request;
 use callboard_proto::taskhub::{ActivityRequest, WorkItem, WorkflowRequest};
-use callboard_workflow_core::workers::{WorkId, WorkKind};
+use callboard_types::Timestamp;
+use callboard_workflow_core::workers::{LATE_REPLAY_TIMEOUT, WorkDemand, WorkId, WorkKind};
 use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -23,8 +25,8 @@ use super::limits::ConcurrencyLimiter;
 use super::metrics::WorkerMetrics;
 use super::streams::{OpenWork, ResponseWaiter, WorkerStreams};
 
-/// How long an item waits for capacity before its owner tries the other workers again.
-const CAPACITY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest time for which an item waits for capacity within one call of its owner.
+pub const CAPACITY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Admits work items to this node's workers, subject to the access policy and the concurrency
 /// limits.
@@ -34,6 +36,8 @@ pub struct WorkIntake {
     pub limiter: Arc<ConcurrencyLimiter>,
     pub metrics: Arc<WorkerMetrics>,
     pub streams: Arc<WorkerStreams>,
+    /// Whether another node has had to guess that a response is for a stream of this one.
+    has_guessed_responses: AtomicBool,
 }
 
 impl WorkIntake {
@@ -43,8 +47,14 @@ impl WorkIntake {
             limiter: ConcurrencyLimiter::new(context.clone()),
             metrics: WorkerMetrics::new(context.config.clone()),
             streams: WorkerStreams::new(context.clone()),
+            has_guessed_responses: AtomicBool::new(false),
             context,
         })
+    }
+
+    /// Records that a worker of this node responds without tokens, and at other nodes.
+    pub fn note_guessed_response(&self) {
+        self.has_guessed_responses.store(true, Ordering::Relaxed);
     }
 
     /// Hands an item to a local worker. Returns once the worker has responded to the turn, or has
@@ -56,12 +66,8 @@ impl WorkIntake {
             return outcome(Code::Busy);
         }
 
-        let max_wait = if work.waits {
-            CAPACITY_TIMEOUT
-        } else {
-            Duration::ZERO
-        };
-        let deadline = clock::runtime() + max_wait;
+        let max_wait = Duration::from_millis(work.wait_millis.into());
+        let deadline = clock::runtime() + max_wait.min(CAPACITY_TIMEOUT);
 
         let accepted = match WorkItem::decode(work.item.clone()).map(|item| item.request) {
             Ok(Some(Request::WorkflowRequest(request))) => {
@@ -90,10 +96,13 @@ impl WorkIntake {
         request: WorkflowRequest,
         deadline: Instant,
     ) -> Option<WorkOutcome> {
-        let id = WorkId::for_turn(&work.source_app, &request);
+        let demand = WorkDemand {
+            stream: Some(work.stream),
+            ..demand(work, WorkId::for_turn(&work.source_app, &request))
+        };
         let permits = self
             .limiter
-            .acquire(WorkKind::Turn, &work.name, deadline)
+            .acquire(WorkKind::Turn, &work.name, demand.since, deadline)
             .await?;
 
         let (reply, response) = oneshot::channel();
@@ -103,14 +112,22 @@ impl WorkIntake {
             waiter: ResponseWaiter::Turn(reply),
         };
         self.streams
-            .assign(id, Some(work.stream), deadline, || {
+            .assign(demand, deadline, || {
                 (Request::WorkflowRequest(request), open)
             })
             .await?;
         self.metrics
             .record_size(WorkKind::Turn, &work.name, work.full_bytes);
 
-        Some(response.await.unwrap_or_else(|_| outcome(Code::Lost)))
+        if let Ok(outcome) = response.await {
+            return Some(outcome);
+        }
+        if self.has_guessed_responses.load(Ordering::Relaxed) {
+            // The late response may arrive at any node. Until then, no node may have a later turn
+            // of the instance, to which it would be given.
+            tokio::time::sleep(2 * LATE_REPLAY_TIMEOUT).await;
+        }
+        Some(outcome(Code::Lost))
     }
 
     /// Starts an activity on any stream. Returns `None` if it cannot be assigned by `deadline`.
@@ -133,33 +150,45 @@ impl WorkIntake {
             return Some(Code::Denied);
         }
 
-        let id = WorkId::for_activity(&work.source_app, &request);
-        let Some(claim) = self.claims.claim(&id) else {
+        let demand = demand(work, WorkId::for_activity(&work.source_app, &request));
+        let Some(claim) = self.claims.claim(&demand.id) else {
             // This node already has the activity. The owner then waits until it has ended.
             return Some(Code::Lost);
         };
         let permits = self
             .limiter
-            .acquire(WorkKind::Activity, &work.name, deadline)
+            .acquire(WorkKind::Activity, &work.name, demand.since, deadline)
             .await?;
 
-        let begin = || {
+        let metrics = self.metrics.clone();
+        let bytes = work.item.len();
+        let begin = move || {
             claim.mark_running();
-            let waiter = ResponseWaiter::Activity(claim, self.metrics.begin(&mut request));
-            (
-                Request::ActivityRequest(request),
-                OpenWork {
-                    permits,
-                    bytes: work.item.len(),
-                    waiter,
-                },
-            )
+            let waiter = ResponseWaiter::Activity(claim, metrics.begin(&mut request));
+            let open = OpenWork {
+                permits,
+                bytes,
+                waiter,
+            };
+            (Request::ActivityRequest(request), open)
         };
-        self.streams.assign(id, None, deadline, begin).await?;
+        self.streams.assign(demand, deadline, begin).await?;
 
         self.metrics
             .record_size(WorkKind::Activity, &work.name, work.full_bytes);
         Some(Code::Taken)
+    }
+}
+
+/// Describes an item for which any stream will do that the owner has not excluded.
+fn demand(work: &AssignWork, id: WorkId) -> WorkDemand {
+    WorkDemand {
+        id,
+        name: work.name.clone(),
+        since: Timestamp(work.since),
+        stream: None,
+        excluded_streams: work.excluded_streams.clone(),
+        losses: work.losses,
     }
 }
 

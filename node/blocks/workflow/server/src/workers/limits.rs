@@ -2,6 +2,9 @@
 //! start. [`ConcurrencyLedger`] defines the rule: each item draws a *ticket*, and starts when few
 //! enough items of all nodes are ahead of it.
 //!
+//! Of the items with one name, only the oldest draws tickets, so they start in the order of their
+//! age.
+//!
 //! The node queries every other node of the app. While one of them is unresponsive but not yet
 //! known to be down, no item starts.
 
@@ -10,8 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_network::queries::NodeQueryClient;
-use callboard_types::NodeId;
+use callboard_types::{NodeId, Timestamp};
 use callboard_workflow_core::workers::{
     ConcurrencyLedger, LimitClass, LimitScope, LimitTicket, WorkKind,
 };
@@ -22,6 +24,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::context::WorkersContext;
+use crate::lanes::Keyed;
+use crate::lines::WorkLine;
 
 /// How often a waiting item polls the other nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -45,6 +49,7 @@ callboard_network::declare_calls! {
 pub struct ConcurrencyLimiter {
     context: WorkersContext,
     ledger: Mutex<ConcurrencyLedger>,
+    lines: Keyed<(WorkKind, String), WorkLine>,
     freed: Notify,
 }
 
@@ -60,16 +65,18 @@ impl ConcurrencyLimiter {
         Arc::new(Self {
             context,
             ledger: Mutex::default(),
+            lines: Keyed::default(),
             freed: Notify::new(),
         })
     }
 
-    /// Acquires a permit for each limit that applies to an item. Returns `None` if there is no
-    /// capacity by the deadline.
+    /// Acquires a permit for each limit that applies to an item that became due at `since`. Returns
+    /// `None` if there is no capacity by the deadline.
     pub async fn acquire(
         self: &Arc<Self>,
         kind: WorkKind,
         name: &str,
+        since: Timestamp,
         deadline: Instant,
     ) -> Option<Vec<LimitPermit>> {
         let limits = LimitClass::limits_for(
@@ -77,16 +84,37 @@ impl ConcurrencyLimiter {
             kind,
             name,
         );
+        if limits.is_empty() {
+            return Some(Vec::new());
+        }
 
+        let line = self
+            .lines
+            .get_or_create((kind, name.to_owned()), || WorkLine::new(1));
+        let place = line.join(since);
+        loop {
+            timeout_at(deadline, place.reach_front()).await.ok()?;
+            tokio::select! {
+                biased;
+                () = place.leave_front() => {}
+                permits = Box::pin(self.acquire_all(&limits, deadline)) => return permits,
+            }
+        }
+    }
+
+    async fn acquire_all(
+        self: &Arc<Self>,
+        limits: &[(LimitClass, usize)],
+        deadline: Instant,
+    ) -> Option<Vec<LimitPermit>> {
         let mut permits = Vec::new();
         for (class, limit) in limits {
-            let ticket = self.ledger.lock().draw(&class, self.context.node);
             let permit = LimitPermit {
                 limiter: self.clone(),
-                class,
-                ticket,
+                class: class.clone(),
+                ticket: self.ledger.lock().draw(class, self.context.node),
             };
-            self.wait_for_capacity(&permit, limit, deadline).await?;
+            self.wait_for_capacity(&permit, *limit, deadline).await?;
             permits.push(permit);
         }
         Some(permits)
@@ -164,22 +192,11 @@ impl ConcurrencyLimiter {
 
     /// Returns the other nodes whose items count towards a limit.
     fn other_nodes(&self, LimitClass(_, scope): &LimitClass) -> BTreeSet<NodeId> {
-        let WorkersContext {
-            node,
-            config,
-            queries,
-            ..
-        } = &self.context;
-        let app_nodes =
-            |queries: &NodeQueryClient| queries.nodes_for_app(&config.namespace, &config.app_id);
-
         if *scope == LimitScope::Node {
-            return BTreeSet::new();
+            BTreeSet::new()
+        } else {
+            self.context.other_app_nodes()
         }
-
-        let mut nodes = queries.get().map(app_nodes).unwrap_or_default();
-        nodes.remove(node);
-        nodes
     }
 }
 

@@ -17,7 +17,8 @@ use callboard_proto::taskhub::work_item::Request;
 use callboard_proto::taskhub::{HealthPing, WorkItem};
 use callboard_util::Instant;
 use callboard_workflow_core::workers::{
-    ResponseKey, ResponseMatch, WorkId, WorkKind, WorkTable, WorkerOffer, WorkerTraits,
+    FoundItem, ResponseKey, ResponseMatch, WaitingItems, WaitingKey, WorkDemand, WorkKind,
+    WorkTable, WorkerOffer, WorkerTraits,
 };
 use futures_util::stream::{self, BoxStream};
 use futures_util::task::AtomicWaker;
@@ -29,6 +30,7 @@ use tokio::time::{sleep, timeout_at};
 
 use super::claims::ActivityClaim;
 use super::context::WorkersContext;
+use super::first_stream::FirstStreams;
 use super::limits::LimitPermit;
 use super::metrics::ActivityMeter;
 
@@ -68,12 +70,15 @@ pub enum ResponseWaiter {
     Activity(ActivityClaim, ActivityMeter),
 }
 
+/// Creates an item at the moment when a stream takes it.
+type BeginWork = Box<dyn FnOnce() -> (Request, OpenWork) + Send>;
+
 /// The open worker streams of this node, and the items assigned to them.
 pub struct WorkerStreams {
     context: WorkersContext,
     state: Mutex<WorkerStreamsState>,
-    /// Notified when a stream may have gained capacity.
-    capacity_freed: Notify,
+    /// Notified when an item has left its slot.
+    slot_freed: Notify,
     /// What this node announces to owners about its workers, without the settings. It has the
     /// default value until the first stream opens.
     offer: watch::Sender<WorkerOffer>,
@@ -83,6 +88,9 @@ pub struct WorkerStreams {
 struct WorkerStreamsState {
     table: WorkTable<OpenWork>,
     queues: BTreeMap<u64, UnreadItems>,
+    /// The items that no stream can take now, each with the sender that reports its assignment.
+    waiting: WaitingItems<(BeginWork, oneshot::Sender<()>)>,
+    first_streams: FirstStreams,
     last_stream_id: u64,
     is_draining: bool,
     is_closed: bool,
@@ -105,7 +113,7 @@ impl WorkerStreams {
         Arc::new(Self {
             context,
             state: Mutex::default(),
-            capacity_freed: Notify::new(),
+            slot_freed: Notify::new(),
             offer: watch::Sender::default(),
         })
     }
@@ -121,6 +129,9 @@ impl WorkerStreams {
         if state.queues.len() >= MAX_STREAMS {
             return Err(TooManyWorkers);
         }
+        if traits.is_javascript && state.first_streams.should_end(traits.client) {
+            return Ok(stream::empty().boxed());
+        }
 
         state.last_stream_id += 1;
         let stream = state.last_stream_id;
@@ -135,9 +146,10 @@ impl WorkerStreams {
         if !state.is_draining {
             self.offer.send_modify(|offer| {
                 offer.streams.insert(stream, traits.keeps_histories);
+                offer.last_connected = clock::wall().as_micros();
             });
         }
-        self.capacity_freed.notify_waiters();
+        self.serve_waiting(&mut state);
 
         tracing::info!(stream, "a worker of workflows has connected");
         Ok(ItemReader {
@@ -155,50 +167,59 @@ impl WorkerStreams {
         self.offer.subscribe()
     }
 
-    /// Queues the item that `begin` creates on the `target` stream, or on any stream if `target` is
-    /// `None`.
+    /// Queues the item that `begin` creates on a stream that `demand` allows.
     ///
     /// Returns `None` if the node is draining, has no such stream, or has no capacity by the
     /// deadline.
     pub async fn assign(
         &self,
-        id: WorkId,
-        target: Option<u64>,
+        demand: WorkDemand,
         deadline: tokio::time::Instant,
-        begin: impl FnOnce() -> (Request, OpenWork),
+        begin: impl FnOnce() -> (Request, OpenWork) + Send + 'static,
     ) -> Option<()> {
-        loop {
-            let capacity_freed = self.capacity_freed.notified();
-            {
-                let state = &mut *self.state.lock();
-                let candidates = state
-                    .queues
-                    .iter()
-                    .filter(|(stream, _)| target.is_none_or(|target| target == **stream));
-                if state.is_draining || candidates.clone().next().is_none() {
-                    return None;
-                }
-
-                let keeping_up = candidates
-                    .filter(|(_, queue)| queue.bytes < MAX_UNREAD_BYTES)
-                    .map(|(stream, _)| *stream);
-                if let Some(stream) = state.table.choose(&id, keeping_up) {
-                    let (request, work) = begin();
-                    let token = id.token(rand::random());
-                    let item = WorkItem {
-                        request: Some(request),
-                        completion_token: token.clone(),
-                    };
-                    state.queues.get_mut(&stream)?.push(item, work.bytes);
-                    state
-                        .table
-                        .hand_out(stream, id, token, work, clock::monotonic());
-                    return Some(());
-                }
+        let (sender, mut assigned) = oneshot::channel();
+        let waiting = {
+            let state = &mut *self.state.lock();
+            if state.is_draining || !state.queues.keys().any(|stream| demand.allows(*stream)) {
+                return None;
             }
 
-            timeout_at(deadline, capacity_freed).await.ok()?;
+            // Waiting items get capacity as soon as it is free, so this overtakes none of them.
+            let now = clock::monotonic();
+            if let Some(stream) = state.table.choose(&demand, keeping_up(&state.queues), now) {
+                self.hand_out(state, stream, demand, begin());
+                return Some(());
+            }
+            if deadline <= clock::runtime() {
+                return None;
+            }
+
+            state.table.reserve(&demand, now);
+            let key = state.waiting.push(demand, (Box::new(begin), sender));
+            WaitingGuard { streams: self, key }
+        };
+
+        if let Ok(outcome) = timeout_at(deadline, &mut assigned).await {
+            return outcome.ok();
         }
+        // The item may be assigned until the moment at which it is withdrawn.
+        drop(waiting);
+        assigned.try_recv().ok()
+    }
+
+    /// Returns the item to which a response without a token would belong.
+    pub fn find(&self, key: &ResponseKey) -> Option<FoundItem> {
+        let mut state = self.state.lock();
+        if state.queues.is_empty() {
+            // The sweeper does not run, and an old abandoned item would absorb the response.
+            state.table.expire(clock::monotonic());
+        }
+        state.table.find(key)
+    }
+
+    /// Whether the connection of `client` has a stream.
+    pub fn has_client(&self, client: Option<SocketAddr>) -> bool {
+        !self.state.lock().table.streams_for(client).is_empty()
     }
 
     /// Matches a response to its item, and removes the item. If it was open, the caller must
@@ -223,17 +244,18 @@ impl WorkerStreams {
             }
         }
 
-        let matched = state.table.match_response(key, token, client);
-        // A late response may have removed an abandoned item that blocked others with its key.
-        if !matches!(matched, ResponseMatch::Open(..)) {
-            self.capacity_freed.notify_waiters();
-        }
+        let matched = state
+            .table
+            .match_response(key, token, client, clock::monotonic());
+        self.serve_waiting(&mut state);
         matched
     }
 
     pub fn release(&self, stream: u64, kind: WorkKind) {
-        self.state.lock().table.release(stream, kind);
-        self.capacity_freed.notify_waiters();
+        let mut state = self.state.lock();
+        state.table.release(stream, kind);
+        self.serve_waiting(&mut state);
+        self.slot_freed.notify_waiters();
     }
 
     /// Prompts owners to check which of their activities still run. The claims of the lost ones
@@ -244,16 +266,19 @@ impl WorkerStreams {
 
     /// Stops accepting items, and waits until the outstanding ones are completed and stored.
     pub async fn drain(&self) {
-        self.state.lock().is_draining = true;
+        {
+            let mut state = self.state.lock();
+            state.is_draining = true;
+            state.waiting.clear();
+        }
         self.offer.send_modify(|offer| offer.streams.clear());
-        self.capacity_freed.notify_waiters();
 
         loop {
-            let capacity_freed = self.capacity_freed.notified();
+            let slot_freed = self.slot_freed.notified();
             if self.state.lock().table.is_idle() {
                 return;
             }
-            capacity_freed.await;
+            slot_freed.await;
         }
     }
 
@@ -322,7 +347,45 @@ impl WorkerStreams {
             );
             self.close(&mut state, stream);
         }
-        self.capacity_freed.notify_waiters();
+        self.serve_waiting(&mut state);
+        self.slot_freed.notify_waiters();
+    }
+
+    /// Gives the free capacity to the waiting items. Call it whenever capacity may have grown.
+    fn serve_waiting(&self, state: &mut WorkerStreamsState) {
+        for kind in WorkKind::ALL {
+            while let Some((stream, demand, (begin, assigned))) =
+                state.waiting.pop(kind, |demand| {
+                    state
+                        .table
+                        .choose(demand, keeping_up(&state.queues), clock::monotonic())
+                })
+            {
+                self.hand_out(state, stream, demand, begin());
+                let _ = assigned.send(());
+            }
+        }
+    }
+
+    fn hand_out(
+        &self,
+        state: &mut WorkerStreamsState,
+        stream: u64,
+        demand: WorkDemand,
+        (request, work): (Request, OpenWork),
+    ) {
+        let token = demand.id.token(self.context.node, rand::random());
+        let item = WorkItem {
+            request: Some(request),
+            completion_token: token.clone(),
+        };
+
+        if let Some(queue) = state.queues.get_mut(&stream) {
+            queue.push(item, work.bytes);
+        }
+        state
+            .table
+            .hand_out(stream, demand, token, work, clock::monotonic());
     }
 
     /// Ends a stream, and announces the loss of its outstanding items.
@@ -355,7 +418,27 @@ impl WorkerStreams {
             offer.streams.remove(&stream);
             offer.losses += 1;
         });
-        self.capacity_freed.notify_waiters();
+        self.slot_freed.notify_waiters();
+    }
+}
+
+/// Returns the streams whose workers read their items.
+fn keeping_up(queues: &BTreeMap<u64, UnreadItems>) -> impl Iterator<Item = u64> {
+    let reading = queues
+        .iter()
+        .filter(|(_, queue)| queue.bytes < MAX_UNREAD_BYTES);
+    reading.map(|(stream, _)| *stream)
+}
+
+/// Withdraws a waiting item when its owner's call ends.
+struct WaitingGuard<'a> {
+    streams: &'a WorkerStreams,
+    key: WaitingKey,
+}
+
+impl Drop for WaitingGuard<'_> {
+    fn drop(&mut self) {
+        self.streams.state.lock().waiting.remove(&self.key);
     }
 }
 
@@ -389,11 +472,13 @@ impl Stream for ItemReader {
             return Poll::Pending;
         };
 
-        if queue.bytes >= MAX_UNREAD_BYTES {
-            self.streams.capacity_freed.notify_waiters();
-        }
+        let was_behind = queue.bytes >= MAX_UNREAD_BYTES;
         queue.bytes -= bytes;
         queue.last_progress = clock::monotonic();
+
+        if was_behind {
+            self.streams.serve_waiting(&mut state);
+        }
         Poll::Ready(Some(item))
     }
 }

@@ -12,16 +12,20 @@ use callboard_network::peer::Kind;
 use callboard_proto::taskhub::work_item::Request;
 use callboard_proto::taskhub::*;
 use callboard_resources::{LiveResources, Resources};
-use callboard_types::NodeId;
+use callboard_types::{NodeId, Timestamp};
 use callboard_util::work::LARGE_BODY;
 use callboard_workflow_core::keys::InstanceKey;
+use callboard_workflow_core::stall::StallKind;
+use callboard_workflow_core::worker_response::ResponseFit;
 use callboard_workflow_core::workers::WorkId;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
+use prost::Message;
 use tokio::time::timeout;
 
 use super::claims::ActivityPresence;
 use super::*;
+use crate::lines::{Place, WorkLine};
 use crate::problems::WORKER_FAILING;
 
 struct WithoutLinks;
@@ -73,21 +77,33 @@ fn key() -> InstanceKey {
     InstanceKey::new("default", "shop", "order")
 }
 
-/// Returns the custom status of the response. The status `old` does not fit.
+fn place() -> Place {
+    Arc::new(WorkLine::new(1)).join(Timestamp(0))
+}
+
+/// Returns the custom status of the response. The statuses `old` and `unknown` do not fit.
 fn turn(workers: &Workers) -> BoxFuture<'_, String> {
     Box::pin(async {
         let request = WorkflowRequest {
             instance_id: "order".into(),
             ..Default::default()
         };
-        let fits = |response: &WorkflowResponse| response.custom_status.as_deref() != Some("old");
-        workers
-            .run_turn(&key(), "buy", &request, fits)
-            .await
-            .unwrap()
-            .custom_status
-            .unwrap()
+        let check = |response: &WorkflowResponse| match response.custom_status.as_deref() {
+            Some("old") => ResponseFit::Conflicts(StallKind::PatchMismatch.because("old")),
+            Some("unknown") => ResponseFit::NotRegistered,
+            _ => ResponseFit::Fits,
+        };
+
+        let turn = workers
+            .run_turn(&key(), "buy", &request, place(), check)
+            .await;
+        turn.unwrap().response.custom_status.unwrap()
     })
+}
+
+fn complete_turn(workers: &Workers, response: Vec<u8>) {
+    let head = TurnResponseHead::decode(&*response).unwrap();
+    workers.complete_turn(head, response.into(), None);
 }
 
 fn answer(
@@ -104,9 +120,7 @@ fn answer(
         custom_status,
         ..Default::default()
     };
-    workers
-        .complete_turn(prost::Message::encode_to_vec(&response).into(), None)
-        .unwrap();
+    complete_turn(workers, response.encode_to_vec());
 }
 
 /// Lets the owner work until the stream has an item.
@@ -213,6 +227,26 @@ async fn an_answer_that_stalls_counts_only_when_each_worker_has_given_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_workflow_counts_as_unknown_only_if_no_worker_knows_it() {
+    let workers = node();
+    let streams = [(); 2].map(|()| connect(&workers, WorkerCapability::Unspecified));
+    let mut items = futures_util::stream::select_all(streams).boxed();
+
+    for responses in [
+        &["unknown", "new"][..],
+        &["unknown", "unknown"],
+        &["unknown", "old"],
+        &["old", "unknown", "old"],
+    ] {
+        let mut turn = turn(&workers);
+        for response in responses {
+            answer(&workers, next_item(&mut turn, &mut items).await, response);
+        }
+        assert_eq!(Some(&&*turn.await), responses.last());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn after_a_malformed_answer_another_worker_gets_the_turn() {
     let workers = node();
     let streams = [(); 2].map(|()| connect(&workers, WorkerCapability::Unspecified));
@@ -227,14 +261,7 @@ async fn after_a_malformed_answer_another_worker_gets_the_turn() {
         ..Default::default()
     };
     let cut_action = vec![0x12, 1, 0xff];
-    workers
-        .complete_turn(
-            [prost::Message::encode_to_vec(&head), cut_action]
-                .concat()
-                .into(),
-            None,
-        )
-        .unwrap();
+    complete_turn(&workers, [head.encode_to_vec(), cut_action].concat());
     answer(&workers, next_item(&mut turn, &mut items).await, "done");
     assert_eq!(turn.await, "done");
 }
@@ -259,7 +286,13 @@ async fn an_activity_runs_until_its_result_is_stored_and_the_owners_learn_if_tha
     };
     for (stored, losses) in [(Ok(()), 0), (Err(()), 1)] {
         next_item(
-            workers.run_activity(&key(), "shop", &request, ActivityStart::Fresh),
+            workers.run_activity(
+                &key(),
+                "shop",
+                &request,
+                place(),
+                ActivityAttempt::default(),
+            ),
             &mut items,
         )
         .await;

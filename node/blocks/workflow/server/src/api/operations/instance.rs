@@ -26,6 +26,7 @@ use http::HeaderMap;
 
 use super::errors::WorkflowCallError;
 use crate::api::context::WorkflowApi;
+use crate::client::AwaitedState;
 use crate::error::Error;
 use crate::handle::Workflows;
 use crate::search::FoundInstance;
@@ -163,13 +164,18 @@ impl<'a> CalledWorkflow<'a> {
         &self,
         status: AwaitedStatus,
         payloads: Payloads,
-    ) -> Result<WorkflowState, WorkflowCallError> {
+    ) -> Result<AwaitedState, WorkflowCallError> {
         self.authorize_stored(WorkflowOperation::Get).await?;
-        let state = self.api.workflows.wait(&self.key, status, payloads).await?;
+        let found = self.api.workflows.wait(&self.key, status, payloads).await?;
 
         // Meanwhile the policy may have changed, and another workflow may have taken the id.
-        self.authorize(WorkflowOperation::Get, &state.name).await?;
-        Ok(state)
+        self.authorize(WorkflowOperation::Get, &found.state.name)
+            .await?;
+        Ok(found)
+    }
+
+    pub fn key(&self) -> &InstanceKey {
+        &self.key
     }
 
     pub async fn history(&self) -> Result<Vec<HistoryEvent>, WorkflowCallError> {
@@ -344,11 +350,17 @@ pub fn check_name(name: &str) -> Result<(), ApiError> {
 /// The request then names the new span. As in Dapr, it names none if the trace is not sampled.
 fn begin_trace(request: &mut CreateInstanceRequest, headers: &HeaderMap) -> Option<Span> {
     let from_request = request.parent_trace_context.take().and_then(|incoming| {
-        let parent = SpanContext::from_headers(&HeaderMap::from_iter([(
-            TRACEPARENT,
-            incoming.trace_parent.parse().ok()?,
-        )]))?;
-        Some((parent, incoming.trace_state))
+        // The Go SDK sends the two ids in separate fields, without flags. Dapr takes such a trace
+        // as sampled.
+        let trace_parent = if incoming.trace_parent.contains('-') {
+            incoming.trace_parent
+        } else {
+            format!("00-{}-{}-01", incoming.trace_parent, incoming.span_id)
+        };
+
+        let header = HeaderMap::from_iter([(TRACEPARENT, trace_parent.parse().ok()?)]);
+        let state = incoming.trace_state.filter(|state| !state.is_empty());
+        Some((SpanContext::from_headers(&header)?, state))
     });
     let (parent, state) = from_request.or_else(|| {
         let state = headers
@@ -370,6 +382,7 @@ fn begin_trace(request: &mut CreateInstanceRequest, headers: &HeaderMap) -> Opti
     request.parent_trace_context = Some(TraceContext {
         trace_parent: context.to_header().to_str().ok()?.to_owned(),
         trace_state: state.filter(|state| state.len() <= MAX_TRACE_STATE),
+        ..TraceContext::default()
     });
 
     let name = || format!("create_orchestration||{}", request.name);
@@ -394,9 +407,12 @@ mod tests {
             (parent(2, 1), Some(2)),
             ("\n".to_owned(), Some(1)),
             (parent(2, 0), None),
+            // As the Go SDK sends it.
+            (format!("{:032}", 3), Some(3)),
         ] {
             let parent_trace_context = Some(TraceContext {
                 trace_parent,
+                span_id: format!("{:016}", 1),
                 trace_state: None,
             });
             let mut request = CreateInstanceRequest {
