@@ -135,10 +135,10 @@ impl Program {
             return flow.finish(Err(Halt::Waiting));
         };
         let Some(versions) = self.workflows.get(&started.name) else {
-            return flow.finish(Err(Halt::failed(format!(
-                "workflow '{}' is not registered",
-                started.name
-            ))));
+            // The errors for unknown names are those of the Go SDK.
+            let message = format!("workflow named '{}' is not registered", started.name);
+            let unknown = failure("*errors.errorString", message);
+            return flow.finish(Err(Halt::Failed(Box::new(unknown))));
         };
 
         // Use the version that the history pins, or else the latest.
@@ -167,8 +167,14 @@ impl Program {
     /// Runs an activity. The response has no completion token.
     pub async fn run_activity(&self, request: &ActivityRequest) -> ActivityResponse {
         let result = match self.activities.get(&request.name) {
-            Some(run) => run(decode(&request.input)).await,
-            None => Err(format!("activity '{}' is not registered", request.name)),
+            Some(run) => {
+                let outcome = run(decode(&request.input)).await;
+                outcome.map_err(|message| failure("Error", message))
+            }
+            None => {
+                let message = format!("no task activity named '{}' was registered", request.name);
+                Err(failure("TaskActivityNotRegistered", message))
+            }
         };
 
         ActivityResponse {
@@ -179,7 +185,7 @@ impl Program {
                 .instance_id,
             task_id: request.task_id,
             result: result.as_ref().ok().and_then(encode),
-            failure_details: result.err().map(|message| failure("Error", message)),
+            failure_details: result.err(),
             completion_token: String::new(),
         }
     }

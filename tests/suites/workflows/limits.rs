@@ -5,11 +5,12 @@ use std::time::Duration;
 use callboard_proto::taskhub::{OrchestrationStatus, RaiseEventRequest, StalledReason};
 use callboard_tests::node::Setup;
 use callboard_tests::wait::{Gate, TIMEOUT, busy, eventually, stays};
-use callboard_tests::workflows::{Program, TaskHub};
+use callboard_tests::workflows::{Program, Sdk, TaskHub, Work};
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tonic::Code;
 
-use crate::stage::{dedicated_node, disconnect, events_of, expect_refusal, wait_history};
+use crate::stage::{dedicated_node, disconnect, events_of, expect_refusal};
 use crate::streams::ManualWorker;
 
 fn text(kibibytes: u64) -> Value {
@@ -92,9 +93,9 @@ async fn a_payload_that_is_too_large_names_the_flag() {
 
 #[tokio::test]
 async fn fan_out_history_and_inbox_have_limits() {
-    let (node, hub) = dedicated_node(Setup::default().arg("--max-body-size=32Mi")).await;
+    let (node, hub) = dedicated_node(Setup::default().arg("--max-body-size=40Mi")).await;
     let worker = hub.worker(&Program::samples()).await;
-    hub.start("fan", "wide", json!({"name": "echo", "count": 4_001}))
+    hub.start("fan", "wide", json!({"name": "echo", "count": 6_001}))
         .await
         .unwrap();
     let raise = async |id: &str| {
@@ -108,20 +109,31 @@ async fn fan_out_history_and_inbox_have_limits() {
             })
             .await
     };
+    hub.wait_status("wide", OrchestrationStatus::Stalled).await;
+    let stall = events_of!(hub.history("wide").await, ExecutionStalled).remove(0);
+    assert!(
+        stall
+            .description()
+            .contains("too many open tasks: 6001, the limit is 6000"),
+        "{stall:?}"
+    );
+    hub.terminate("wide").await.unwrap();
+
     hub.start("wait", "long", Value::Null).await.unwrap();
-    for turns in 1..=3 {
+    for _ in 0..10 {
+        let turns = worker.turn_count();
         raise("long").await.unwrap();
-        wait_history(&hub, "long", &" WS raised".repeat(turns)).await;
+        eventually(TIMEOUT, "a turn has taken the event", async || {
+            let shown = node
+                .get("/cluster/v1/workflow?app=myapp&id=long")
+                .send()
+                .await;
+            let waiting = shown.expect(200).json()["waiting"].to_string();
+            (worker.turn_count() > turns && !waiting.contains("its code to run")).then_some(())
+        })
+        .await;
     }
     expect_refusal(raise("long").await, "too many bytes in the history");
-    let details = hub.wait_ended("wide").await.failure_details.unwrap();
-    assert_eq!(details.error_type, "WorkflowLimitExceeded");
-    assert!(
-        details
-            .error_message
-            .contains("too many open tasks: 4001, the limit is 4000"),
-        "{details:?}"
-    );
     assert_eq!(worker.activities(), []);
 
     disconnect(&node, worker).await;
@@ -183,43 +195,69 @@ async fn an_activity_waits_for_room_under_the_limits_of_its_node_and_its_name() 
     }
 }
 
-/// Each open activity counts with 4 KiB, and an app gets 128 MiB. Only one of them reaches the
-/// worker.
 #[tokio::test]
-async fn an_instance_without_room_in_memory_goes_on_when_others_have_left() {
-    static NEVER: Gate = Gate::closed();
-    let limits =
-        json!({"workflow": {"activityConcurrencyLimits": [{"name": "held", "maxConcurrent": 1}]}});
-    let (node, hub) = dedicated_node(Setup::default().configuration("limits", limits)).await;
-    let _worker = hub.worker(&Program::samples().gated("held", &NEVER)).await;
-    let large = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
-    for id in large {
-        hub.schedule("fan", id, json!({"name": "held", "count": 4_000}))
-            .await
-            .unwrap();
-        eventually(TIMEOUT, "the instance runs, or has no room", async || {
-            let runs = hub.state(id).await.workflow_status() == OrchestrationStatus::Running;
-            (runs
-                || node
-                    .log()
-                    .contains("workflows wait until others of their app have left memory"))
-            .then_some(())
-        })
-        .await;
+async fn results_beyond_the_limit_are_kept_and_the_instance_goes_on_under_a_higher_one() {
+    let program = growing().workflow("collect", |flow, _| {
+        let results = flow.all((0..200).map(|_| Work::activity("text", json!(100))))?;
+        Ok(json!(results.as_array().map(Vec::len)))
+    });
+    let setup = Setup::default().splitting();
+    let (mut node, hub) = dedicated_node(setup.clone()).await;
+    let worker = hub.worker(&program).await;
+
+    hub.start("collect", "large", Value::Null).await.unwrap();
+    hub.wait_status("large", OrchestrationStatus::Stalled).await;
+    worker.wait_activities("large", 200).await;
+
+    node.terminate();
+    assert!(node.wait_exit(TIMEOUT).await.success());
+    node.reconfigure(|_| setup.arg("--max-body-size=32Mi"));
+    node.restart_ready().await;
+    assert_eq!(TaskHub::for_node(&node).output("large").await, 200);
+    assert_eq!(worker.inputs("large").len(), 200);
+}
+
+/// Each instance counts with more than 7 MB while its activity runs, and a workflow gets 85 MiB.
+#[tokio::test]
+async fn a_workflow_without_memory_delays_no_other_and_goes_on_when_its_instances_have_left() {
+    static GATE: Gate = Gate::closed();
+    let program = Program::samples()
+        .gated("held", &GATE)
+        .workflow("heavy", |flow, _| flow.call("held", Value::Null));
+    let (node, hub) = dedicated_node(Setup::default()).await;
+    let worker = hub.worker_like(Sdk::Java, &program).await;
+
+    let ids = Vec::from_iter((0..20).map(|number| format!("heavy-{number}")));
+    for id in &ids {
+        hub.schedule("heavy", id, text(3_500)).await.unwrap();
     }
-    hub.schedule("chain", "late", json!(2)).await.unwrap();
-    let status = async || hub.state("late").await.workflow_status();
-    stays(
-        Duration::from_millis(700),
-        "the status",
-        OrchestrationStatus::Pending,
-        status,
-    )
+    eventually(TIMEOUT, "the lack of memory is listed", async || {
+        node.find_problem("workflows-without-memory").await
+    })
     .await;
-    for id in large {
-        hub.terminate(id).await.unwrap();
+    assert_eq!(hub.run("chain", "other", json!(2)).await, 2);
+    assert!(GATE.entered() < ids.len());
+
+    worker.clear_record();
+    GATE.open();
+    for id in &ids {
+        hub.output(id).await;
     }
-    assert_eq!(hub.output("late").await, 2);
+}
+
+#[tokio::test]
+async fn each_of_many_waits_gets_the_large_payloads() {
+    let (_node, hub) = dedicated_node(Setup::default()).await;
+    let _worker = hub.worker(&Program::samples()).await;
+    hub.start("wait", "large", text(100)).await.unwrap();
+
+    let waits = join_all([(); 20].map(|()| hub.wait_ended("large")));
+    let (states, raised) = tokio::join!(waits, hub.raise("large", "go", text(200)));
+    raised.unwrap();
+    for state in states {
+        assert_eq!(state.input, Some(text(100).to_string()));
+        assert_eq!(state.output, Some(text(200).to_string()));
+    }
 }
 
 /// With a slow worker, the start and each result are stored before their turns. That is the worst

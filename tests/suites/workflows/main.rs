@@ -4,6 +4,7 @@
 
 mod access;
 mod api;
+mod backlog;
 mod backup;
 mod bench;
 mod bulk;
@@ -11,6 +12,7 @@ mod control;
 mod crashes;
 mod cross_app;
 mod damage;
+mod deployments;
 mod events;
 mod ids;
 mod limits;

@@ -270,14 +270,14 @@ async fn a_name_that_the_worker_does_not_know_fails_the_instance() {
         .unwrap();
     assert_eq!(
         hub.failure("no-workflow").await,
-        "workflow 'missing' is not registered"
+        "workflow named 'missing' is not registered"
     );
     hub.start("call", "no-activity", json!({"name": "missing"}))
         .await
         .unwrap();
     assert_eq!(
         hub.failure("no-activity").await,
-        "activity 'missing' is not registered"
+        "no task activity named 'missing' was registered"
     );
 }
 

@@ -209,7 +209,9 @@ async fn the_apis_of_actors_and_state_do_not_reach_instances() {
         .await
         .expect("an event");
     let rows = printed(&node, &["state", "export"]).await;
-    assert!(rows.contains("hidden") && rows.contains("wake"), "{rows}");
+    // The event has a wake-up, or an entry in a queue if the node has noticed that the worker left.
+    let has_companion = rows.contains("wake") || rows.contains("queue");
+    assert!(rows.contains("hidden") && has_companion, "{rows}");
 
     for list in [
         "actors",

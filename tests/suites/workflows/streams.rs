@@ -8,17 +8,20 @@ use callboard_proto::taskhub::{
     WorkflowResponse, WorkflowVersion, work_item,
 };
 use callboard_tests::node::Setup;
+use callboard_tests::slots::Slot;
 use callboard_tests::wait::{Gate, TIMEOUT, stays};
 use callboard_tests::workflows::{Program, Sdk, TaskHub, outline};
 use serde_json::{Value, json};
 use tonic::Streaming;
 
-use crate::stage::{dedicated_node, disconnect, events_of};
+use crate::stage::{dedicated_node, disconnect, events_of, stage};
 
 /// A worker whose steps the test takes one by one. It runs [`Program::samples`].
 pub struct ManualWorker {
+    /// Where it sends its responses to turns.
     hub: TaskHub,
     items: Streaming<WorkItem>,
+    returns_tokens: bool,
 }
 
 impl ManualWorker {
@@ -32,6 +35,7 @@ impl ManualWorker {
         Self {
             hub: hub.clone(),
             items,
+            returns_tokens: true,
         }
     }
 
@@ -44,8 +48,12 @@ impl ManualWorker {
                 .expect("an item arrives");
             let WorkItem {
                 request,
-                completion_token,
+                mut completion_token,
             } = item.unwrap().expect("the stream is open");
+            if !self.returns_tokens {
+                completion_token.clear();
+            }
+
             match request.unwrap() {
                 work_item::Request::WorkflowRequest(turn) => {
                     let response = WorkflowResponse {
@@ -111,6 +119,56 @@ async fn only_the_first_result_of_the_present_execution_counts() {
         "WS ES TS0 WS TC0 TS1 WS TC1 EC"
     );
     assert_eq!(worker.activities(), []);
+}
+
+#[tokio::test]
+async fn a_result_from_before_a_reconnect_counts_by_its_token() {
+    let (_node, hub) = dedicated_node(Setup::default()).await;
+    let mut before = ManualWorker::connect(&hub).await;
+    hub.schedule("chain", "one", json!(2)).await.unwrap();
+    let first = before.next_result().await;
+    drop(before);
+
+    // The activity has been sent again when its first result arrives.
+    let mut after = ManualWorker::connect(&hub).await;
+    assert_eq!(after.next_result().await.task_id, 0);
+    hub.raw().complete_activity_task(first).await.unwrap();
+    assert_eq!(after.next_result().await.task_id, 1);
+}
+
+/// With a limit of one, each activity needs the slot that the result of the previous one has freed
+/// at the node of the stream.
+#[tokio::test]
+async fn responses_that_arrive_at_another_node_of_the_app_count_with_and_without_tokens() {
+    let _slot = Slot::for_cluster().await;
+    let limits = json!({"workflow": {"maxConcurrentActivityInvocations": 1}});
+    let (node, hub) = dedicated_node(Setup::default().configuration("limits", limits)).await;
+    let join = format!("--join={}", node.peer());
+    let (_gateway, other) = dedicated_node(Setup::default().args(&["--role=gateway", &join])).await;
+
+    let mut manual = ManualWorker::connect(&hub).await;
+    manual.hub = other.clone();
+    for (id, returns_tokens) in [("without", false), ("with", true)] {
+        manual.returns_tokens = returns_tokens;
+        other.schedule("chain", id, json!(3)).await.unwrap();
+
+        // The instance is terminated before its last result, so the worker has no turn left.
+        for task in 0..3 {
+            let result = manual.next_result().await;
+            assert_eq!((&*result.instance_id, result.task_id), (id, task));
+            if task == 2 {
+                hub.terminate(id).await.unwrap();
+            }
+            other.raw().complete_activity_task(result).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_error_of_the_task_hub_has_no_details() {
+    let refusal = stage().await.hub.terminate("unknown").await.unwrap_err();
+    assert_eq!(refusal.message(), "no such instance exists");
+    assert!(refusal.details().is_empty());
 }
 
 #[tokio::test]
