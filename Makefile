@@ -94,7 +94,7 @@ conversations: binaries
 	@variables=$$(.ci/sdk $(PAIRS)); $(if $(filter-out kubernetes::,$(PAIRS)),,variables+=" CALLBOARD_KUBERNETES=$$(.ci/conda $(KUBERNETES))";) \
 		env $$variables .ci/test -p callboard-tests --test sdk -- --ignored --test-threads=3 $(PAIRS)
 
-rehearsal: binaries ## an ordinary day of a shop in Python: a rollout, restarts, growth with a split, and shrinking, under load
+rehearsal: binaries ## an ordinary day of a shop in Python: a rollout, new workflow code, a backlog, restarts, growth with a split, and shrinking, under load
 	@.ci/packages python3-venv nodejs java promtool
 	@env $$(.ci/sdk rehearsal::) $(PROGRESS) cargo test --locked -p callboard-tests --test sdk -- --ignored --nocapture rehearsal::whole
 
@@ -117,11 +117,11 @@ faults-full: sim build
 	@CALLBOARD_BIN=$(RELEASE) .ci/faults
 
 soak: export CALLBOARD_TIME_LIMITS := 1
-soak: build ## what takes long: services come and go, bits rot, a million actors and workflows, large joins, a large registry, an hour of mixed load (two hours)
+soak: build ## what takes long: services come and go, bits rot, a million actors and workflows, a backlog of workflows, large joins, a large registry, an hour of mixed load (two hours)
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test machine -- --ignored --nocapture --test-threads=1
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture thirty::
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture --test-threads=1 backlog:: far_join:: gateways:: splits::
-	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test workflows -- --ignored --nocapture million::
+	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test workflows -- --ignored --nocapture --test-threads=1 million:: backlog::
 	@CALLBOARD_LOG=off $(MAKE) --no-print-directory sim SEED=500000400
 	@servers=$$(.ci/conda seaweedfs=4.18) && CALLBOARD_WEED=$$servers/weed CALLBOARD_BIN=$(RELEASE) \
 		$(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture backup::

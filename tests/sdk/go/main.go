@@ -18,8 +18,10 @@ func main() {
 		useTopics(os.Args[2])
 	case len(os.Args) == 2 && os.Args[1] == "workflows":
 		workflows()
+	case len(os.Args) == 3 && os.Args[1] == "deployment":
+		deployment(os.Args[2])
 	default:
-		fmt.Println("host PORT, client APP HOST CALLER, blocks, workflows, or events PROTOCOL")
+		fmt.Println("host PORT, client APP HOST CALLER, blocks, workflows, deployment VERSION, or events PROTOCOL")
 		os.Exit(2)
 	}
 }

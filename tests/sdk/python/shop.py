@@ -1,4 +1,5 @@
 """The shop of the rehearsal: `shop.py app` hosts its actors and subscribers, and `shop.py worker` runs its workflows.
+`shop.py new-worker` is the next version of the worker.
 
 It has default settings, repeats no call and recognises no repetition. So each call that runs twice shows in its books.
 """
@@ -8,6 +9,7 @@ import json
 import os
 import signal
 import sys
+import time
 from contextlib import asynccontextmanager
 from datetime import timedelta
 
@@ -108,7 +110,7 @@ def serve():
     uvicorn.run(app, host='127.0.0.1', port=int(os.environ['APP_PORT']), log_level='warning')
 
 
-def work():
+def work(version):
     # Workflows run back to back, and take all the CPU that they get. In a cluster, the app's CPU request would protect it.
     os.nice(10)
     runtime = wf.WorkflowRuntime()
@@ -117,8 +119,14 @@ def work():
     def count(_ctx, counted):
         return counted + 1
 
+    def label(_ctx):
+        pass
+
     @runtime.workflow
     def restock(ctx, steps):
+        if version == 'new' and ctx.is_patched('labels'):
+            yield ctx.call_activity(label)
+
         counted = 0
         for _ in range(steps):
             counted = yield ctx.call_activity(count, input=counted)
@@ -128,6 +136,32 @@ def work():
     def stocktaking(ctx, children):
         return sum((yield wf.when_all([ctx.call_child_workflow(restock, input=1) for _ in range(children)])))
 
+    def relabel(ctx, steps):
+        for _ in range(steps):
+            yield ctx.call_activity(label)
+        return steps
+
+    @runtime.activity
+    def count_threads(_ctx):
+        # The default of the package.
+        return os.cpu_count() + 4
+
+    @runtime.activity
+    def pack(_ctx):
+        os.write(sys.stdout.fileno(), b'packing a parcel\n')
+        time.sleep(1)
+
+    @runtime.workflow
+    def shipping(ctx, seconds):
+        """Packs as many parcels as one worker can in that time, and returns their number."""
+        parcels = seconds * (yield ctx.call_activity(count_threads))
+        yield wf.when_all([ctx.call_activity(pack) for _ in range(parcels)])
+        return parcels
+
+    if version == 'new':
+        runtime.register_activity(label)
+        runtime.register_workflow(relabel)
+
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
     runtime.start()
     signal.sigwait({signal.SIGTERM})
@@ -135,4 +169,4 @@ def work():
 
 
 if __name__ == '__main__':
-    {'app': serve, 'worker': work}[sys.argv[1]]()
+    {'app': serve, 'worker': lambda: work('old'), 'new-worker': lambda: work('new')}[sys.argv[1]]()

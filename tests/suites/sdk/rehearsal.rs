@@ -8,6 +8,7 @@
 mod alerts;
 mod load;
 mod site;
+mod workers;
 
 use std::time::{Duration, Instant};
 
@@ -24,6 +25,8 @@ struct DayPlan {
     restarts: usize,
     /// How many storage nodes join and leave.
     growth: usize,
+    /// Whether new workflow code is deployed, and a worker is added to a backlog.
+    changes_workers: bool,
     workflows: WorkflowSizes,
 }
 
@@ -40,6 +43,14 @@ async fn rehearse(plan: DayPlan) {
     }
     site.replace_oldest_pod(Program::Worker).await;
     scene.end("rollout of the app");
+
+    if plan.changes_workers {
+        println!("{}", workers::deploy_with_rollback(&mut site).await);
+        scene.end("new workflow code, back and forward");
+
+        println!("{}", workers::add_worker_to_backlog(&mut site).await);
+        scene.end("one more worker for a backlog");
+    }
 
     for node in 0..plan.restarts {
         site.restart_storage_node(node).await;
@@ -95,6 +106,7 @@ async fn short_form_on_a_quiet_machine() {
         pods: 1,
         restarts: 1,
         growth: 2,
+        changes_workers: false,
         workflows: WorkflowSizes {
             steps: 30,
             children: 20,
@@ -110,6 +122,7 @@ async fn whole_day_on_a_quiet_machine() {
         pods: 2,
         restarts: 3,
         growth: 2,
+        changes_workers: true,
         workflows: WorkflowSizes {
             steps: 300,
             children: 200,

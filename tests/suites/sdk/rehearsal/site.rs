@@ -27,6 +27,8 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
 pub enum Program {
     App,
     Worker,
+    /// The next version of the worker. It has a new activity behind a patch, and a new workflow.
+    NewWorker,
 }
 
 /// A process of the shop with its sidecar.
@@ -82,10 +84,20 @@ impl ShopSite {
         self.apps[0].sidecar.http()
     }
 
-    /// Starts a new pod, and then ends the oldest one: first its process, and after that its
-    /// sidecar.
+    /// Returns what a worker has printed. The oldest worker has the index 0.
+    pub fn worker_log(&self, index: usize) -> String {
+        self.workers[index].process.log()
+    }
+
+    /// Starts a new pod, and then ends the oldest one.
     pub async fn replace_oldest_pod(&mut self, program: Program) {
         self.add_pod(program).await;
+        self.remove_oldest_pod(program).await;
+    }
+
+    /// Ends the oldest pod of the app, or the oldest worker of any version: first its process, and
+    /// after that its sidecar.
+    pub async fn remove_oldest_pod(&mut self, program: Program) {
         let Pod {
             mut sidecar,
             mut process,
@@ -150,7 +162,7 @@ impl ShopSite {
     fn pods(&mut self, program: Program) -> &mut VecDeque<Pod> {
         match program {
             Program::App => &mut self.apps,
-            Program::Worker => &mut self.workers,
+            Program::Worker | Program::NewWorker => &mut self.workers,
         }
     }
 
@@ -187,7 +199,8 @@ impl ShopSite {
         self.storage.push(node);
     }
 
-    async fn add_pod(&mut self, program: Program) {
+    /// Starts a pod, and waits until it is ready.
+    pub async fn add_pod(&mut self, program: Program) {
         let port = ports::free();
         let (setup, argument) = match program {
             Program::App => (
@@ -195,6 +208,7 @@ impl ShopSite {
                 "app",
             ),
             Program::Worker => (self.sidecar("stock"), "worker"),
+            Program::NewWorker => (self.sidecar("stock"), "new-worker"),
         };
         let sidecar = setup.start().await;
         self.metrics.watch(&sidecar);
@@ -247,7 +261,9 @@ fn is_ready(program: Program, metadata: &Value) -> bool {
         Program::App => metadata["actorRuntime"]["activeActors"]
             .as_array()
             .is_some_and(|types| !types.is_empty()),
-        Program::Worker => metadata["workflows"]["connectedWorkers"].as_u64() > Some(0),
+        Program::Worker | Program::NewWorker => {
+            metadata["workflows"]["connectedWorkers"].as_u64() > Some(0)
+        }
     }
 }
 
