@@ -9,7 +9,7 @@
 //!   requests      the requests of clients, workers and other instances; `refusal` has their errors
 //!   instance      one id: takes requests, and decides what to commit and when to wake up
 //!   execution     one run, from its start to its end: inbox, results, stalls
-//!   stall         why an execution cannot go on
+//!   stall         why an execution cannot go on; `stalling` begins and ends that
 //!   turn          gives the inbox to a worker, and takes its response (with `worker_response`)
 //!   actions       the event and the message for each action of a worker
 //!   scope         the state that all executions of an instance share
@@ -69,6 +69,7 @@ pub mod rows;
 mod scope;
 pub mod sdk_errors;
 pub mod stall;
+mod stalling;
 pub mod stored;
 mod turn;
 pub mod worker_response;

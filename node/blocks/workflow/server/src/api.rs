@@ -33,7 +33,6 @@ pub use self::context::WorkflowApi;
 pub use self::route::{
     TaskHubMethod, WorkflowControl, WorkflowEndpoint, WorkflowRoute, WorkflowRpc,
 };
-pub(crate) use large_states::LargeResponses;
 
 impl DaprApi for WorkflowApi {
     type Route = WorkflowRoute;

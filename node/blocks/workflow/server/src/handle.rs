@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use callboard_actors::Actors;
 use callboard_base::tasks::Tasks;
 use callboard_network::queries::NodeQueryClient;
 use callboard_proto::taskhub::{self as wire, HistoryEvent, WorkflowState};
 use callboard_resources::LiveResources;
 use callboard_telemetry::metrics::{Metrics, computed};
-use callboard_types::ErrorClass;
+use callboard_types::{ErrorClass, Timestamp};
 use callboard_workflow_core::description::InstanceDescription;
 use callboard_workflow_core::events::uuid;
 use callboard_workflow_core::execution::Execution;
@@ -25,11 +26,12 @@ use callboard_workflow_core::requests::{
 };
 use callboard_workflow_core::rerun::{self, LaterEvents};
 use prometheus::proto::{MetricFamily, MetricType};
+use tokio::sync::OnceCell;
 
 use crate::access::WorkflowAccess;
-use crate::api::LargeResponses;
 use crate::client::{AwaitedState, InstanceClient};
 use crate::error::Error;
+use crate::lanes::Keyed;
 use crate::owner::{Backlog, WorkflowContext};
 use crate::protocol::WorkflowStateRead;
 use crate::search::{InstanceSearch, WorkflowProblems};
@@ -38,6 +40,10 @@ use crate::workers::Workers;
 
 /// The delay before a wait that has found no owner polls again.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// The responses with a large state that are being fetched or sent, by instance and time of its
+/// last change.
+type LargeResponses = Keyed<(InstanceKey, Timestamp), OnceCell<Bytes>>;
 
 /// The workflows of one node. Clones share them. A change is durable when its method returns.
 ///

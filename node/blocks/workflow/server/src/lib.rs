@@ -17,9 +17,10 @@
 //! to one. `admin` has the handlers of the cluster API, to which no access policy applies.
 //! [`StartingWorkflows`] assembles the block when the node starts.
 //!
-//! `protocol` has the requests to an owner, and `load` reads an instance there. `search` lists
-//! instances, and checks the `suspects` for corruption. `lanes` keeps a flood of work for one key
-//! from delaying others, and `lines` orders work by its age.
+//! `protocol` has the requests to an owner, and `load` reads an instance there. `scan` reads the
+//! companions of a partition. `search` lists instances, and checks the `suspects` for corruption.
+//! `lanes` keeps a flood of work for one key from delaying others, and `lines` orders work by its
+//! age.
 //!
 //! # Terms
 //!
@@ -69,7 +70,8 @@
 //!   (`owner/runner.rs`, `act`).
 //! - An instance is corrupt only if its rows say so, never because a scan stopped early after too
 //!   many tombstones; corruption is a listed problem (`load.rs`; `search/corruption.rs`).
-//! - A backlog is served oldest first, waits on disk, and delays no other name (`owner/backlog.rs`).
+//! - A backlog is served oldest first, waits on disk, and delays no other name
+//!   (`owner/backlog.rs`).
 //! - An activity is not restarted while its stream is open (`workers/{claims,dispatch}.rs`).
 
 pub mod access;
@@ -85,6 +87,7 @@ mod owner;
 pub mod problems;
 mod protocol;
 mod results;
+mod scan;
 pub mod search;
 mod starting;
 mod suspects;

@@ -10,7 +10,6 @@
 mod corruption;
 mod count;
 mod problems;
-mod scan;
 mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,9 +30,8 @@ use callboard_workflow_core::requests::InstancePrecondition;
 pub use self::count::InstanceCount;
 use self::count::WorkflowCountRequest;
 pub(crate) use self::problems::WorkflowProblems;
-use self::scan::MAX_PAGE;
-pub(crate) use self::scan::{MAX_QUEUES, PartitionScanner, QueueCensus};
 use self::service::SearchService;
+use crate::scan::MAX_PAGE;
 use crate::suspects::SuspectsByEpoch;
 
 /// A filter for instances. A field that is not set matches all.

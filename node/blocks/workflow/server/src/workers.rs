@@ -2,7 +2,7 @@
 //! another.
 //!
 //! ```text
-//! owner ── dispatch.rs     chooses a worker, builds the delta, and retries while there is no capacity
+//! owner ── dispatch.rs     chooses a worker, builds the delta, and waits for capacity
 //! worker's node
 //!          intake.rs       checks the access policy, and waits briefly for capacity
 //!          limits.rs       enforces the app's concurrency limits, together with its other nodes
@@ -16,7 +16,8 @@
 //! worker's node sends the result to whichever node owns the instance by then.
 //!
 //! `handle` is the interface of all this. `claims` keeps an activity from starting twice, `metrics`
-//! counts activities, `first_stream` keeps a JavaScript worker alive, and `context` has the node services that the parts share.
+//! counts activities, `first_stream` keeps a JavaScript worker alive, and `context` has the node
+//! services that the parts share.
 
 mod claims;
 mod context;

@@ -66,7 +66,8 @@ pub trait EpochService: Send + Sync {
     }
 
     /// Notifies the service that a restore or an import may have written the rows of this
-    /// [key of a service](ActorKey::is_service_key), so that a cached copy is stale. It must not wait.
+    /// [key of a service](ActorKey::is_service_key), so that a cached copy is stale. It must not
+    /// wait.
     fn on_imported(&self, _actor: &ActorKey) {}
 }
 

@@ -8,7 +8,6 @@ use callboard_base::held::HeldResponse;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc::frame;
 use callboard_proto::taskhub::{GetInstanceResponse, WorkflowState};
-use callboard_types::Timestamp;
 use callboard_workflow_core::events::from_wire;
 use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::requests::Payloads;
@@ -16,12 +15,8 @@ use tokio::sync::OnceCell;
 
 use super::operations::errors::WorkflowCallError;
 use crate::handle::Workflows;
-use crate::lanes::Keyed;
 
-/// The responses that are being fetched or sent, by instance and time of its last change.
-pub(crate) type LargeResponses = Keyed<(InstanceKey, Timestamp), OnceCell<Bytes>>;
-
-/// Keeps a response in [`LargeResponses`] until its last client has read it.
+/// Keeps a response available to other waiters until its last client has read it.
 struct SharedResponse(Arc<OnceCell<Bytes>>);
 
 impl AsRef<[u8]> for SharedResponse {

@@ -21,16 +21,15 @@ use callboard_telemetry::metrics::computed_with_labels;
 use callboard_types::{ActorKey, Epoch, PartitionId, Timestamp};
 use callboard_workflow_core::keys::WorkflowApp;
 use callboard_workflow_core::queue::{QueuedItems, WorkQueueName};
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use prometheus::proto::{MetricFamily, MetricType};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use super::partition::PartitionWorkflows;
 use crate::lanes::Keyed;
 use crate::lines::{LineSize, Place, WorkLine};
-use crate::search::{MAX_QUEUES, PartitionScanner, QueueCensus};
+use crate::scan::{MAX_QUEUES, PartitionScanner, QueueCensus};
 use crate::workers::Workers;
 
 /// The number of items of a queue that wait in memory, and how many of them are offered to workers
@@ -61,6 +60,15 @@ type EpochId = (PartitionId, Epoch);
 /// been loaded.
 type QueueCursors = BTreeMap<EpochId, ActorKey>;
 
+/// The instances of one partition, as a feeder sees them.
+pub(super) trait QueuedInstances: Send + Sync {
+    fn epoch(&self) -> &OwnedEpoch;
+
+    /// Gives the instance of a queue entry a place in that queue's line. The future says whether
+    /// the instance has used the place, or needs none.
+    fn dequeue(self: Arc<Self>, entry: ActorKey, place: Place) -> BoxFuture<'static, bool>;
+}
+
 /// The queues of all partitions that this node owns.
 pub(crate) struct Backlog {
     lines: Keyed<WorkQueueName, WorkLine>,
@@ -82,7 +90,7 @@ struct StoredQueue {
 }
 
 struct PartitionBacklog {
-    instances: Weak<PartitionWorkflows>,
+    instances: Weak<dyn QueuedInstances>,
     census: QueueCensus,
 }
 
@@ -183,7 +191,7 @@ impl Backlog {
     /// it waits for `has_entries`.
     pub(super) async fn watch(
         self: &Arc<Self>,
-        instances: Weak<PartitionWorkflows>,
+        instances: Weak<dyn QueuedInstances>,
         scanner: &PartitionScanner,
         has_entries: &Notify,
     ) {
@@ -318,7 +326,7 @@ impl Backlog {
             .await;
     }
 
-    fn instances(&self, id: EpochId) -> Option<Arc<PartitionWorkflows>> {
+    fn instances(&self, id: EpochId) -> Option<Arc<dyn QueuedInstances>> {
         self.partitions.borrow().get(&id)?.instances.upgrade()
     }
 }

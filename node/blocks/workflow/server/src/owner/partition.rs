@@ -37,6 +37,7 @@ use prost::Message;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::backlog::QueuedInstances;
 use super::context::WorkflowContext;
 use super::memory::{InstanceCharge, MemoryPurpose};
 use super::runner::{
@@ -48,7 +49,7 @@ use super::waiters::{StatusWaiters, drop_payloads};
 use crate::lines::Place;
 use crate::load::InstanceLoad;
 use crate::protocol::{InstanceCall, InstanceReply, WorkflowOwnerRequest, WorkflowStateRead, busy};
-use crate::search::PartitionScanner;
+use crate::scan::PartitionScanner;
 use crate::workers::WorkerDirectory;
 
 /// How many requests may wait for the task of one instance.
@@ -62,7 +63,7 @@ const MAX_AWAITED_STATE_BYTES: usize = 64 << 10;
 const POSTPONE_DELAY: Duration = Duration::from_secs(1);
 
 /// The workflow service of one partition in one epoch.
-pub(super) struct PartitionWorkflows {
+struct PartitionWorkflows {
     /// The node's shared state. It is weak because it holds the actor runtime, which holds this
     /// service.
     context: Weak<WorkflowContext>,
@@ -122,7 +123,7 @@ impl EpochService for PartitionWorkflows {
 
             tokio::join!(
                 backlog.watch(
-                    Arc::downgrade(&self),
+                    Arc::<Self>::downgrade(&self),
                     &scanner,
                     &self.shared.has_queue_entries
                 ),
@@ -166,18 +167,12 @@ impl EpochService for PartitionWorkflows {
     }
 }
 
-impl PartitionWorkflows {
-    pub fn epoch(&self) -> &OwnedEpoch {
+impl QueuedInstances for PartitionWorkflows {
+    fn epoch(&self) -> &OwnedEpoch {
         &self.shared.store.epoch
     }
 
-    /// Gives the instance of a queue entry a place in that queue's line. The future says whether
-    /// the instance has used the place, or needs none.
-    pub fn dequeue(
-        self: &Arc<Self>,
-        entry: ActorKey,
-        place: Place,
-    ) -> impl Future<Output = bool> + use<> {
+    fn dequeue(self: Arc<Self>, entry: ActorKey, place: Place) -> BoxFuture<'static, bool> {
         let (sender, is_used) = oneshot::channel();
         match InstanceKey::from_actor(&entry) {
             Some(key) if self.epoch().range().contains(&key.actor()) => {
@@ -185,9 +180,11 @@ impl PartitionWorkflows {
             }
             Some(_) | None => drop(sender.send(true)),
         }
-        async { is_used.await.unwrap_or(false) }
+        Box::pin(async { is_used.await.unwrap_or(false) })
     }
+}
 
+impl PartitionWorkflows {
     /// Lets the wake-ups fire again whenever the workers change, or postponed work may go on.
     async fn refire_wake_ups(&self, mut workers: watch::Receiver<Arc<WorkerDirectory>>) {
         loop {

@@ -11,8 +11,8 @@ use callboard_workflow_core::corruption::{CORRUPTION_MARKS, CorruptionMark, MARK
 use callboard_workflow_core::keys::InstanceKey;
 use prost::Message;
 
-use super::scan::{InstanceScan, SCAN_BATCH_SIZE, group_range};
 use crate::load::InstanceLoad;
+use crate::scan::{InstanceScan, SCAN_BATCH_SIZE, group_range};
 
 /// How many marks of a partition become problems. The status lists fewer.
 const MAX_LISTED_MARKS: usize = 32;

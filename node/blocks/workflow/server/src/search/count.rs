@@ -12,7 +12,7 @@ use callboard_storage::Error;
 use callboard_types::ActorKey;
 use callboard_workflow_core::index::app_prefix;
 
-use super::scan::{InstanceScan, SCAN_BATCH_SIZE, group_range, selected_statuses};
+use crate::scan::{InstanceScan, SCAN_BATCH_SIZE, group_range, selected_statuses};
 
 /// The highest count of one status.
 const MAX_COUNT: u32 = 10_000;

@@ -18,11 +18,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::corruption::{self, MarkedInstances};
-use super::scan::PartitionScanner;
 use crate::owner::{Backlog, InstanceMemory};
 use crate::problems::{
     WORKFLOW_DAMAGED, WORKFLOWS_STALLED, WORKFLOWS_WITHOUT_MEMORY, WORKFLOWS_WITHOUT_WORKER,
 };
+use crate::scan::PartitionScanner;
 use crate::workers::Workers;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, Semaphore};
 use super::corruption::{self, CheckedRange};
 use super::count::{self, PartitionCounts, WorkflowCountRequest};
 use super::problems::WorkflowProblems;
-use super::scan::PartitionScanner;
+use crate::scan::PartitionScanner;
 use crate::suspects::SuspectsByEpoch;
 
 /// The delay before suspects are checked. It batches the suspects of an import, and serves as the

@@ -3,8 +3,8 @@
 //!
 //! They read *companions*: rows about an instance under keys with an order of their own. These are
 //! its index entry, grouped by status, app and name; its *wake-ups*, the reminders that say
-//! which apps it has work for; and its entries in queues. The instance's `meta` row is the truth, so outdated companions are
-//! repaired. A *position* is the sort key of a result.
+//! which apps it has work for; and its entries in queues. The instance's `meta` row is the truth,
+//! so outdated companions are repaired. A *position* is the sort key of a result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
