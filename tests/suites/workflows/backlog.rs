@@ -69,6 +69,7 @@ async fn a_backlog_runs_oldest_first_and_shows_in_the_metrics() {
 
     GATE.open();
     wait_metric(&node, "waiting", "step", 0).await;
+    wait_metric(&node, "running", "step", 0).await;
     let steps = worker
         .activities()
         .into_iter()

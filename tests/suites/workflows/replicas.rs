@@ -100,8 +100,13 @@ async fn many_long_activities_spread_over_the_workers_and_hold_up_nothing() {
 
     let near = hub.worker(&fanning(&GATE)).await;
     hub.start("fan", "fan", json!(600)).await.unwrap();
-    near.wait_activities("fan", 300).await;
-    far.wait_activities("fan", 300).await;
+    // Each activity goes to the worker whose window has room first, so the halves are not exact.
+    let shares = || [&near, &far].map(|worker| worker.activities_for("fan").len());
+    eventually(TIMEOUT, "all activities have begun", async || {
+        (shares().iter().sum::<usize>() == 600).then_some(())
+    })
+    .await;
+    assert!(shares().iter().all(|share| *share >= 150), "{:?}", shares());
     assert_eq!(hub.run("chain", "beside", json!(3)).await, 3);
 
     // The next owner has a worker of its own at once, but gives out only the activities that have
