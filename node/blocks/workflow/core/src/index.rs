@@ -50,18 +50,27 @@ pub fn changes(
         return Vec::new();
     }
 
+    let delete = before.map(|entry| delete_entry(entry.companion_key(key)));
+    let put = after.map(|entry| put_entry(entry.companion_key(key)));
+    delete.into_iter().chain(put).collect()
+}
+
+/// Returns the operation that stores an entry of the index or of a queue under this key.
+pub(crate) fn put_entry(entry: ActorKey) -> (ActorKey, ActorOp) {
     let put = ActorOp::Upsert {
         key: ENTRY_KEY.to_owned(),
         value: Bytes::new(),
         expires_at: None,
     };
+    (entry, put)
+}
+
+/// Returns the operation that deletes the entry with this key.
+pub fn delete_entry(entry: ActorKey) -> (ActorKey, ActorOp) {
     let delete = ActorOp::Delete {
         key: ENTRY_KEY.to_owned(),
     };
-    [(before, delete), (after, put)]
-        .into_iter()
-        .filter_map(|(entry, op)| Some((entry?.companion_key(key), op)))
-        .collect()
+    (entry, delete)
 }
 
 /// Returns the prefix of all groups with this status.

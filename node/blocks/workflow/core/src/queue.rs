@@ -9,11 +9,8 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use callboard_machine::partition::ActorOp;
 use callboard_types::{ActorKey, Timestamp, companion_storage_key};
 
-use crate::index::ENTRY_KEY;
 use crate::keys::{InstanceKey, WorkflowApp};
 use crate::workers::WorkKind;
 
@@ -158,24 +155,6 @@ impl QueuedItems {
             count: u32::from_str_radix(entry.actor_id.get(16..24)?, 16).ok()?,
         })
     }
-}
-
-/// Returns the operation that stores the entry with this key.
-pub(crate) fn put_entry(entry: ActorKey) -> (ActorKey, ActorOp) {
-    let put = ActorOp::Upsert {
-        key: ENTRY_KEY.to_owned(),
-        value: Bytes::new(),
-        expires_at: None,
-    };
-    (entry, put)
-}
-
-/// Returns the operation that deletes the entry with this key.
-pub fn delete_entry(entry: ActorKey) -> (ActorKey, ActorOp) {
-    let delete = ActorOp::Delete {
-        key: ENTRY_KEY.to_owned(),
-    };
-    (entry, delete)
 }
 
 #[cfg(test)]

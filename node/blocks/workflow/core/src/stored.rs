@@ -14,10 +14,10 @@ use callboard_types::{ActorKey, Timestamp};
 use prost::Message;
 
 use crate::execution::Execution;
-use crate::index::{self, IndexEntry};
+use crate::index::{self, IndexEntry, delete_entry, put_entry};
 use crate::keys::{InstanceKey, put_reminder};
 use crate::notes::ExecutionNote;
-use crate::queue::{QueueEntry, delete_entry, put_entry};
+use crate::queue::QueueEntry;
 use crate::rows::{
     EventList, EventRows, HISTORY, INBOX, InstanceRows, META_KEY, PROPAGATED_KEY, RECEIPTS_KEY,
     RequestReceipts, numbered_rows, row_key,

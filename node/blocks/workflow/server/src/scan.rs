@@ -19,9 +19,9 @@ use callboard_raft::{PartitionReader, RowLimit};
 use callboard_storage::Error;
 use callboard_types::{ActorKey, COMPANIONS_NAMESPACE, Timestamp};
 use callboard_workflow_core::events::is_terminal;
-use callboard_workflow_core::index::{ENTRY_KEY, app_prefix, status_prefix};
+use callboard_workflow_core::index::{ENTRY_KEY, app_prefix, delete_entry, status_prefix};
 use callboard_workflow_core::keys::{InstanceKey, WAKE_TYPE_PREFIX, WAKE_UP, WorkflowApp};
-use callboard_workflow_core::queue::{QUEUE_PREFIX, QueuedItems, WorkQueueName, delete_entry};
+use callboard_workflow_core::queue::{QUEUE_PREFIX, QueuedItems, WorkQueueName};
 use callboard_workflow_core::rows::{InstanceMeta, META_KEY};
 use futures_util::future::join_all;
 use prost::Message;
@@ -460,10 +460,7 @@ impl InstanceScan<'_> {
                 .state(entry, ENTRY_KEY, Timestamp::default())?
                 .is_some()
         {
-            let delete = ActorOp::Delete {
-                key: ENTRY_KEY.to_owned(),
-            };
-            self.queue_repair(key, revision, (entry.clone(), delete));
+            self.queue_repair(key, revision, delete_entry(entry.clone()));
         }
 
         let (Some(meta), Some(current_entry)) = (meta, current_entry) else {
