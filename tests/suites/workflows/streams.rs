@@ -164,6 +164,31 @@ async fn responses_that_arrive_at_another_node_of_the_app_count_with_and_without
     }
 }
 
+/// The former node still knows the activity, but only the new one can free its slot.
+#[tokio::test]
+async fn a_result_without_a_token_follows_a_worker_that_has_reconnected_to_another_node() {
+    let _slot = Slot::for_cluster().await;
+    let limits = json!({"workflow": {"maxConcurrentActivityInvocations": 1}});
+    let setup = || Setup::default().configuration("limits", limits.clone());
+    let (node, former) = dedicated_node(setup()).await;
+    let join = format!("--join={}", node.peer());
+    let (_gateway, current) = dedicated_node(setup().args(&["--role=gateway", &join])).await;
+
+    let mut before = ManualWorker::connect(&former).await;
+    before.returns_tokens = false;
+    former.schedule("chain", "one", json!(2)).await.unwrap();
+    assert_eq!(before.next_result().await.task_id, 0);
+    drop(before);
+
+    let mut after = ManualWorker::connect(&current).await;
+    after.returns_tokens = false;
+    let result = after.next_result().await;
+    assert_eq!(result.task_id, 0);
+
+    former.raw().complete_activity_task(result).await.unwrap();
+    assert_eq!(after.next_result().await.task_id, 1);
+}
+
 #[tokio::test]
 async fn an_error_of_the_task_hub_has_no_details() {
     let refusal = stage().await.hub.terminate("unknown").await.unwrap_err();

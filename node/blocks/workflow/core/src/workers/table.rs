@@ -331,6 +331,11 @@ impl<T> WorkTable<T> {
         }
     }
 
+    /// Whether there is no stream and no item, not even an abandoned one.
+    pub fn is_empty(&self) -> bool {
+        self.streams.is_empty() && self.items.is_empty()
+    }
+
     /// Whether all slots are free.
     pub fn is_idle(&self) -> bool {
         self.streams.values().all(|load| load.in_flight == [0; 2])

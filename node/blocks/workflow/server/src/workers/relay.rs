@@ -28,7 +28,7 @@ const LINK_TIMEOUT: Duration = Duration::from_secs(3);
 const LINK_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How often a response is sent again in the background.
 const MAX_LATER_ATTEMPTS: usize = 100;
-/// How long that node may take to store a result.
+/// How long the node of the stream may take to store a result.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Asks a node for the item to which a response without a token would belong.

@@ -209,12 +209,7 @@ impl WorkerStreams {
 
     /// Returns the item to which a response without a token would belong.
     pub fn find(&self, key: &ResponseKey) -> Option<FoundItem> {
-        let mut state = self.state.lock();
-        if state.queues.is_empty() {
-            // The sweeper does not run, and an old abandoned item would absorb the response.
-            state.table.expire(clock::monotonic());
-        }
-        state.table.find(key)
+        self.state.lock().table.find(key)
     }
 
     /// Whether the connection of `client` has a stream.
@@ -301,16 +296,17 @@ impl WorkerStreams {
         }
     }
 
-    /// Sweeps streams and turns for timeouts, forever. No timer runs while there is no stream.
+    /// Sweeps streams and items for timeouts, forever. No timer runs while there are none.
     pub async fn run_sweeper(&self) {
         let mut offer = self.offer();
-        while offer
-            .wait_for(|offer| !offer.streams.is_empty())
-            .await
-            .is_ok()
-        {
-            self.sweep(clock::monotonic());
-            clock::next_beat(SWEEP_INTERVAL).await;
+        loop {
+            if self.state.lock().table.is_empty() {
+                // A new stream changes the offer. `self` has the sender, so this cannot fail.
+                let _ = offer.changed().await;
+            } else {
+                self.sweep(clock::monotonic());
+                clock::next_beat(SWEEP_INTERVAL).await;
+            }
         }
     }
 

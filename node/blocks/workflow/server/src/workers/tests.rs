@@ -1,5 +1,6 @@
 //! An owner and its workers on one node, without a cluster.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use callboard_util::work::LARGE_BODY;
 use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::stall::StallKind;
 use callboard_workflow_core::worker_response::ResponseFit;
-use callboard_workflow_core::workers::WorkId;
+use callboard_workflow_core::workers::{ResponseKey, WorkId};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
 use prost::Message;
@@ -159,6 +160,30 @@ async fn a_turn_without_an_answer_is_listed_and_given_out_again() {
     answer(&workers, first, "late");
     answer(&workers, second, "in time");
     assert_eq!(turn.await, "in time");
+}
+
+/// Otherwise it would absorb the response to a later turn, which belongs to another node.
+#[tokio::test]
+async fn an_abandoned_turn_is_forgotten_at_a_node_without_streams() {
+    let workers = node();
+    let mut items = connect(&workers, WorkerCapability::Unspecified);
+    next_item(turn(&workers), &mut items).await;
+    drop(items);
+
+    let streams = &workers.intake.streams;
+    let key = ResponseKey {
+        task: None,
+        instance: "order".into(),
+    };
+    assert!(streams.find(&key).is_some_and(|item| !item.is_open));
+
+    let mut sweeper = pin!(streams.run_sweeper());
+    let forgotten = async {
+        while streams.find(&key).is_some() {
+            let _ = timeout(Duration::from_millis(100), &mut sweeper).await;
+        }
+    };
+    timeout(Duration::from_secs(60), forgotten).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
