@@ -41,9 +41,9 @@ use crate::workers::Workers;
 /// The delay before a wait that has found no owner polls again.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// The responses with a large state that are being fetched or sent, by instance and time of its
-/// last change.
-type LargeResponses = Keyed<(InstanceKey, Timestamp), OnceCell<Bytes>>;
+/// The responses with a large state that are being fetched or sent, by instance, execution id and
+/// time of the last change.
+type LargeResponses = Keyed<(InstanceKey, Option<String>, Timestamp), OnceCell<Bytes>>;
 
 /// The workflows of one node. Clones share them. A change is durable when its method returns.
 ///

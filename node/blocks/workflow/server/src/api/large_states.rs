@@ -32,7 +32,8 @@ impl Workflows {
         key: &InstanceKey,
         state: &WorkflowState,
     ) -> Result<Bytes, ApiError> {
-        let version = (key.clone(), from_wire(state.last_updated_timestamp));
+        let updated = from_wire(state.last_updated_timestamp);
+        let version = (key.clone(), state.execution_id.clone(), updated);
         let response = self.large_responses.get_or_create(version, OnceCell::new);
 
         response
