@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use callboard_proto::taskhub::{OrchestrationStatus, RaiseEventRequest, StalledReason};
 use callboard_tests::node::Setup;
+use callboard_tests::process::{peak_memory, reset_peak_memory};
 use callboard_tests::wait::{Gate, TIMEOUT, busy, eventually, stays};
 use callboard_tests::workflows::{Program, Sdk, TaskHub, Work};
 use futures_util::future::join_all;
@@ -246,18 +247,53 @@ async fn a_workflow_without_memory_delays_no_other_and_goes_on_when_its_instance
 }
 
 #[tokio::test]
-async fn each_of_many_waits_gets_the_large_payloads() {
-    let (_node, hub) = dedicated_node(Setup::default()).await;
+async fn many_waits_share_one_copy_of_large_payloads() {
+    const WAITS: u64 = 200;
+    const KIBIBYTES: u64 = 3_000;
+    let (node, hub) = dedicated_node(Setup::default()).await;
     let _worker = hub.worker(&Program::samples()).await;
-    hub.start("wait", "large", text(100)).await.unwrap();
+    hub.start("wait", "large", text(KIBIBYTES)).await.unwrap();
+    let before = reset_peak_memory(node.id());
 
-    let waits = join_all([(); 20].map(|()| hub.wait_ended("large")));
-    let (states, raised) = tokio::join!(waits, hub.raise("large", "go", text(200)));
+    let [input, output] = [KIBIBYTES, 200].map(|size| Some(text(size).to_string()));
+    let wait = async |_| {
+        let state = hub.wait_ended("large").await;
+        assert!(state.input == input && state.output == output);
+    };
+    let waits = join_all((0..WAITS).map(wait));
+    let (_, raised) = tokio::join!(waits, hub.raise("large", "go", text(200)));
     raised.unwrap();
-    for state in states {
-        assert_eq!(state.input, Some(text(100).to_string()));
-        assert_eq!(state.output, Some(text(200).to_string()));
+
+    let growth = peak_memory(node.id()).saturating_sub(before);
+    let copies = WAITS * KIBIBYTES * 1_024;
+    assert!(growth < copies / 3, "{} MiB", growth >> 20);
+}
+
+#[tokio::test]
+async fn a_worker_gets_an_error_for_a_result_that_does_not_fit_into_its_instance() {
+    let (_node, hub) = dedicated_node(Setup::default().arg("--max-body-size=8Mi")).await;
+    let mut manual = ManualWorker::connect(&hub).await;
+    let input = json!({"name": "echo", "count": 5});
+    hub.schedule("fan", "full", input).await.unwrap();
+
+    let mut results = Vec::new();
+    for _ in 0..5 {
+        let mut result = manual.next_result().await;
+        result.result = Some("1".repeat(7 << 20));
+        results.push(result);
     }
+    let last = results.pop().unwrap();
+    for result in results {
+        hub.raw().complete_activity_task(result).await.unwrap();
+    }
+
+    let refusal = hub.raw().complete_activity_task(last).await;
+    assert_eq!(
+        expect_refusal(refusal, "too many bytes in its history"),
+        Code::FailedPrecondition
+    );
+    hub.wait_status("full", OrchestrationStatus::Stalled).await;
+    hub.terminate("full").await.unwrap();
 }
 
 /// With a slow worker, the start and each result are stored before their turns. That is the worst

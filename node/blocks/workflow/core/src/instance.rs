@@ -159,7 +159,8 @@ impl WorkflowInstance {
     ///
     /// # Errors
     ///
-    /// The instance refuses the request, and is unchanged.
+    /// The instance refuses the request. It is then unchanged, except that a result that does not
+    /// fit stalls it.
     pub fn change(
         &mut self,
         mut change: InstanceChange,
@@ -221,7 +222,10 @@ impl WorkflowInstance {
             InstanceOperation::Purge(reach) => {
                 self.purge(&change, reach.try_into().unwrap_or_default())?
             }
-            InstanceOperation::Finish(result) => self.finish_task(result, now),
+            InstanceOperation::Finish(result) => {
+                self.finish_task(result, now);
+                self.execution().map_or(Ok(()), Execution::check_not_full)?
+            }
         }
         Ok(ChangeResponse::Done)
     }

@@ -9,7 +9,7 @@ use crate::events::{access_denied, failure, is_terminal};
 use crate::keys::InstanceKey;
 use crate::rows::CorruptInstance;
 
-/// The error of a refused request, which has changed nothing.
+/// The error of a request that an instance has not carried out.
 #[derive(Clone, PartialEq, Eq, prost::Message, thiserror::Error)]
 #[error("{message}")]
 pub struct InstanceRefusal {

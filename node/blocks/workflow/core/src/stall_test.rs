@@ -6,7 +6,7 @@ use callboard_types::Timestamp;
 
 use crate::events::failure;
 use crate::limits::{MAX_APPS, MAX_INSTANCE_BYTES, MAX_OPEN_TASKS, MAX_STEP_BYTES};
-use crate::refusal::InstanceRefusalKind;
+use crate::refusal::{InstanceRefusal, InstanceRefusalKind};
 use crate::requests::{InstanceOperation, TaskResult};
 use crate::stage_test::*;
 use crate::stall::{Stall, StallKind};
@@ -21,7 +21,7 @@ fn failed(error_type: &str) -> WorkflowAction {
     action(9, Action::CompleteWorkflow(end))
 }
 
-fn finish_with(stage: &mut WorkflowStage, task: i32, bytes: usize) {
+fn finish_with(stage: &mut WorkflowStage, task: i32, bytes: usize) -> Result<(), InstanceRefusal> {
     let result = TaskResult {
         execution_id: stage.instance("a").execution().unwrap().id().to_owned(),
         task_id: task,
@@ -31,7 +31,7 @@ fn finish_with(stage: &mut WorkflowStage, task: i32, bytes: usize) {
     };
     stage
         .request("a", InstanceOperation::Finish(result))
-        .unwrap();
+        .map(drop)
 }
 
 fn stall_kind(stage: &WorkflowStage) -> Option<StallKind> {
@@ -164,7 +164,7 @@ fn results_of_more_than_one_command_reach_the_history_in_several_turns() {
     const RESULTS: i32 = 1_000;
     let mut stage = WorkflowStage::after_first_turn((0..RESULTS).map(activity).collect());
     for task in 0..RESULTS {
-        finish_with(&mut stage, task, 25_000);
+        finish_with(&mut stage, task, 25_000).unwrap();
     }
 
     let mut turns = 0;
@@ -186,10 +186,14 @@ fn results_of_more_than_one_command_reach_the_history_in_several_turns() {
 }
 
 #[test]
-fn a_result_that_does_not_fit_stalls_the_instance_until_an_app_terminates_it() {
+fn a_result_that_does_not_fit_is_refused_and_stalls_the_instance_until_an_app_terminates_it() {
     let mut stage = WorkflowStage::after_first_turn((0..10).map(activity).collect());
-    for task in 0..9 {
-        finish_with(&mut stage, task, MAX_INSTANCE_BYTES / 9);
+    for task in 0..8 {
+        finish_with(&mut stage, task, MAX_INSTANCE_BYTES / 9).unwrap();
+    }
+    for _attempt in 0..2 {
+        let refusal = finish_with(&mut stage, 8, MAX_INSTANCE_BYTES / 9).unwrap_err();
+        assert_eq!(refusal.kind(), InstanceRefusalKind::Stalled);
     }
     assert_eq!(stall_kind(&stage), Some(StallKind::Full));
     assert_eq!(held_back(&stage), [8, 9]);

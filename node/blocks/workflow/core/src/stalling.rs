@@ -9,6 +9,7 @@ use prost::Message;
 use crate::events::{event, is_terminal};
 use crate::execution::{Execution, truncate_text};
 use crate::queue::DueWork;
+use crate::refusal::{InstanceRefusal, InstanceRefusalKind};
 use crate::stall::{Stall, StallKind};
 use crate::workers::MAX_LOSSES;
 
@@ -41,6 +42,17 @@ impl Execution {
             || work
                 .task
                 .is_some_and(|task| self.losses(task) >= MAX_LOSSES)
+    }
+
+    /// Checks that no result has been left out for lack of room. Otherwise the sender of a result
+    /// must not be told that it is stored.
+    pub(crate) fn check_not_full(&self) -> Result<(), InstanceRefusal> {
+        match self.stall_description() {
+            Some(reason) if self.stall_kind() == Some(StallKind::Full) => {
+                Err(InstanceRefusalKind::Stalled.because(reason))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Marks the execution as stalled. Returns whether that has changed anything.

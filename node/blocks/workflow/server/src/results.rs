@@ -109,7 +109,7 @@ impl Workflows {
     ///
     /// # Errors
     ///
-    /// No owner has stored the result in time. The activity then runs again.
+    /// No owner has stored the result in time, and the activity runs again. Or the instance is full.
     pub async fn complete_activity(
         &self,
         response: ActivityResponse,

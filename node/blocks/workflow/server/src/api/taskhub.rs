@@ -15,6 +15,7 @@ use callboard_proto::taskhub::purge_instances_request::Request as PurgeTarget;
 use callboard_proto::taskhub::{self as wire, OrchestrationStatus};
 use callboard_workflow_core::events::from_wire;
 use callboard_workflow_core::keys::WorkflowApp;
+use callboard_workflow_core::refusal::InstanceRefusalKind;
 use callboard_workflow_core::requests::{AwaitedStatus, Insistence, Payloads, TreeReach};
 use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::{StreamExt, stream};
@@ -75,7 +76,13 @@ pub fn handle<'a>(
                 .workflows
                 .complete_activity(response, origin(head))
                 .await;
-            stored.map_err(|error| ApiError::new(ApiCode::Unavailable, error.to_string()))?;
+            stored.map_err(|error| {
+                if error.is_refusal(InstanceRefusalKind::Stalled) {
+                    WorkflowCallError::from(error).into()
+                } else {
+                    ApiError::new(ApiCode::Unavailable, error.to_string())
+                }
+            })?;
             Ok(wire::CompleteTaskResponse {})
         }),
     }
