@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use callboard_proto::taskhub::{OrchestrationStatus, RerunWorkflowFromEventRequest};
+use callboard_proto::taskhub::{
+    OrchestrationStatus, RerunWorkflowFromEventRequest, TerminateRequest,
+};
 use callboard_tests::node::{Node, Setup};
-use callboard_tests::workflows::{Program, TaskHub};
+use callboard_tests::workflows::{Program, TaskHub, Work};
 use serde_json::{Value, json};
 
 use crate::operators::{command, ids, prints, refuses};
@@ -191,4 +193,63 @@ async fn only_the_rerun_of_an_operator_keeps_the_events_that_arrived_after_its_s
         assert_eq!(hub.output(id).await, "again");
         assert_eq!(events_of!(hub.history(id).await, EventRaised).len(), 2);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rerun_does_not_silently_drop_the_event_of_a_child() {
+    let (node, hub) = dedicated_node(Setup::new("shop")).await;
+    let program = shop(Arc::default()).workflow("basket", |flow, _| {
+        flow.run(Work::child(
+            "parent",
+            json!({"name": "order", "id": "leaf"}),
+        ))
+    });
+    let _worker = hub.worker(&program).await;
+    hub.start("basket", "root", Value::Null).await.unwrap();
+    hub.wait_status("leaf", OrchestrationStatus::Running).await;
+    hub.raise("leaf", "paid", Value::Null).await.unwrap();
+    hub.raise("leaf", "go", Value::Null).await.unwrap();
+    hub.wait_status("root", OrchestrationStatus::Failed).await;
+
+    for line in ["rerun root", "rerun --all --dry-run", "rerun --all"] {
+        let reason = "the child 'leaf' would start again without its event 'paid'";
+        refuses(&node, line, reason);
+    }
+    assert_eq!(ids(&node, "-w basket"), ["root"]);
+    assert_eq!(copies(&node, "rerun --all --drop-events").len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_and_its_preview_skip_a_parent_whose_child_runs() {
+    let (node, hub) = dedicated_node(Setup::new("shop")).await;
+    let _worker = hub.worker(&Program::samples()).await;
+    let child = json!({"name": "wait", "id": "leaf"});
+    hub.start("parent", "root", child).await.unwrap();
+    hub.wait_status("leaf", OrchestrationStatus::Running).await;
+    let alone = TerminateRequest {
+        instance_id: "root".into(),
+        recursive: false,
+        ..Default::default()
+    };
+    hub.raw().terminate_instance(alone).await.unwrap();
+
+    let preview = "Would purge 0 instances, and skip 1.\n";
+    prints(&node, "purge --all --dry-run", preview);
+    prints(&node, "purge --all", "Purged 0 instances, and skipped 1.\n");
+    refuses(&node, "purge root", "child workflow 'leaf'");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_with_several_ids_says_what_it_has_not_done() {
+    let (node, hub) = dedicated_node(Setup::new("shop")).await;
+    hub.schedule("wait", "a", Value::Null).await.unwrap();
+
+    refuses(&node, "terminate nil a", "the ids after it were not tried");
+    refuses(
+        &node,
+        "rerun a nil --new-instance-id b",
+        "only one instance",
+    );
+    prints(&node, "terminate a", "terminated successfully");
+    refuses(&node, "rerun a", "ended before its first step");
 }

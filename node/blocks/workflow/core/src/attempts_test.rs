@@ -10,7 +10,7 @@ use crate::description::{RetriedTask, WaitReason};
 use crate::events::{failure, to_wire};
 use crate::limits::MAX_INBOX_EVENTS;
 use crate::refusal::{InstanceRefusal, InstanceRefusalKind};
-use crate::requests::{InstanceOperation, TaskResult};
+use crate::requests::{InstanceChange, InstanceOperation, TaskResult};
 use crate::rerun::{self, LaterEvents, RerunStep};
 use crate::stage_test::{
     NOW, WorkflowStage, action, activity, end, raise, raised_names, terminate, timer,
@@ -218,6 +218,26 @@ fn a_rerun_keeps_the_later_events_in_their_order() {
         assert_eq!(raised_names(&copy.history), ["early"]);
         assert_eq!(raised_names(&copy.inbox), expected);
     }
+}
+
+#[test]
+fn a_task_that_runs_again_begins_at_the_time_of_the_rerun() {
+    let mut stage = WorkflowStage::after_first_turn(vec![activity(0)]);
+    stage.request("a", terminate()).unwrap();
+    let request = wire::RerunWorkflowFromEventRequest::default();
+    let copy = rerun::copy(&stage.stored("a"), &request, LaterEvents::Keep).unwrap();
+
+    let later = Timestamp::from_secs(5_000);
+    let change = InstanceChange::new(1, copy);
+    stage
+        .update("b", |instance| instance.change(change, later))
+        .unwrap();
+
+    let waits = stage.describe("b").waits;
+    assert!(
+        !waits.is_empty() && waits.iter().all(|wait| wait.since == later),
+        "{waits:?}"
+    );
 }
 
 #[test]

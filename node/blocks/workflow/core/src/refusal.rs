@@ -98,6 +98,13 @@ impl InstanceRefusal {
         }
     }
 
+    /// Says that this refusal is about a descendant of the instance that the request names.
+    #[must_use]
+    pub fn for_child(self, id: &str) -> Self {
+        self.kind()
+            .because(format!("child workflow '{id}': {}", self.message))
+    }
+
     /// Converts the refusal of a child's start into the failure that its parent gets.
     pub(crate) fn into_child_failure(self) -> TaskFailureDetails {
         if self.kind() == InstanceRefusalKind::Denied {

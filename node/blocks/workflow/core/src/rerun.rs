@@ -3,6 +3,8 @@
 //!
 //! The sender of an external event does not send it again to the copy. So a rerun can keep the
 //! events that arrived after the task: they wait in the inbox of the copy, like any early event.
+//! A child that starts again is a new instance, which has none of its events: see
+//! [`restarted_children`].
 
 use std::collections::BTreeSet;
 
@@ -15,12 +17,14 @@ use prost::Message;
 
 use crate::actions::{ActionRecorder, child_id};
 use crate::attempts::{TaskAttempts, TaskProgress, group_attempts};
-use crate::events::{EventRole, as_start, is_suspended_after, is_terminal, role};
+use crate::events::{EventRole, as_start, is_suspended_after, is_terminal, role, to_wire};
 use crate::execution::Execution;
+use crate::history::child_address;
 use crate::limits::{MAX_INBOX_BYTES, MAX_INBOX_EVENTS, check_limit};
 use crate::refusal::InstanceRefusal;
 use crate::refusal::InstanceRefusalKind::{Invalid, NoSuchEvent};
 use crate::requests::{InstanceOperation, InstanceRerun};
+use crate::rows::InstanceAddress;
 use crate::scope::InstanceScope;
 
 /// What happens to the external events that arrived after the task that runs again.
@@ -103,20 +107,15 @@ pub fn copy(
     }
 
     let history = source.history.events();
-    let position = history
-        .iter()
-        .position(|event| u32::try_from(event.event_id) == Ok(*event_id));
-    let position = position.ok_or_else(|| {
+    let position = find_task(history, *event_id).ok_or_else(|| {
         NoSuchEvent.because(format!("does not have history event with ID '{event_id}'"))
     })?;
 
     let mut events = history[..=position].to_vec();
-    let mut finished = BTreeSet::new();
+    let finished = finished_tasks(&events);
     // Children that had not finished start again, with ids of the new instance.
-    for event in events.iter_mut().rev() {
-        if let EventRole::ResultOf(task) = role(event) {
-            finished.insert(task);
-        } else if let Some(EventType::ChildWorkflowInstanceCreated(child)) = &mut event.event_type
+    for event in &mut events {
+        if let Some(EventType::ChildWorkflowInstanceCreated(child)) = &mut event.event_type
             && !finished.contains(&event.event_id)
         {
             child.instance_id = child_id(request.new_instance_id(), event.event_id);
@@ -138,6 +137,51 @@ pub fn copy(
         needs_turn: !matches!(next, Some(EventType::WorkflowStarted(_))),
         kept_events,
     }))
+}
+
+/// Returns the children of `source` that a rerun from the task `event_id` starts again: those that
+/// had not finished by then, and all later ones.
+pub fn restarted_children(source: &Execution, event_id: u32) -> Vec<InstanceAddress> {
+    let history = source.history.events();
+    let Some(position) = find_task(history, event_id) else {
+        return Vec::new();
+    };
+
+    let finished = finished_tasks(&history[..position]);
+    history
+        .iter()
+        .filter(|event| !finished.contains(&event.event_id))
+        .filter_map(child_address)
+        .collect()
+}
+
+/// Returns the name of the first external event that the execution has received.
+pub fn first_received_event(execution: &Execution) -> Option<&str> {
+    let mut events = execution.history.events().iter().chain(&execution.inbox);
+    events.find_map(|event| {
+        let Some(EventType::EventRaised(raised)) = &event.event_type else {
+            return None;
+        };
+        Some(raised.name.as_str())
+    })
+}
+
+/// Returns the position of the task with this id.
+fn find_task(history: &[HistoryEvent], event_id: u32) -> Option<usize> {
+    history
+        .iter()
+        .position(|event| u32::try_from(event.event_id) == Ok(event_id))
+}
+
+/// Returns the ids of the tasks that have a result among these events.
+fn finished_tasks(events: &[HistoryEvent]) -> BTreeSet<i32> {
+    let mut finished = BTreeSet::new();
+    for event in events {
+        if let EventRole::ResultOf(task) = role(event) {
+            finished.insert(task);
+        }
+    }
+    finished
 }
 
 /// Collects the external events, and checks that they fit into an inbox.
@@ -236,9 +280,17 @@ pub(crate) fn begin(
     execution.meta.is_suspended = is_suspended_after(&rerun.events);
     execution.refresh_status();
 
+    let finished = finished_tasks(&rerun.events);
     for mut event in rerun.events {
         if let Some(EventType::ExecutionStarted(start)) = &mut event.event_type {
             start.clone_from(&execution.start);
+        }
+        // An activity or a child that runs again begins now. A timer keeps its due time.
+        let runs_again = role(&event) == EventRole::Task
+            && !finished.contains(&event.event_id)
+            && !matches!(event.event_type, Some(EventType::TimerCreated(_)));
+        if runs_again {
+            event.timestamp = Some(to_wire(scope.now));
         }
         execution.history.push(event);
     }

@@ -17,7 +17,8 @@ use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
 use callboard_workflow_core::requests::{
     Insistence, InstanceChange, InstanceOperation, InstancePrecondition,
 };
-use callboard_workflow_core::rows::InstanceRows;
+use callboard_workflow_core::rerun::first_received_event;
+use callboard_workflow_core::rows::{InstanceAddress, InstanceRows};
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 
 use crate::access::{AccessRefusal, WorkflowAccess};
@@ -57,6 +58,14 @@ struct TreeMember {
     parent_execution: Option<String>,
     execution_id: String,
     status: OrchestrationStatus,
+    /// The name of the first external event that it has received.
+    first_event: Option<String>,
+}
+
+/// An external event that a descendant of an instance has received.
+pub(crate) struct DescendantEvent {
+    pub instance: InstanceKey,
+    pub name: String,
 }
 
 impl TreeMember {
@@ -70,6 +79,7 @@ impl TreeMember {
             parent_execution: None,
             execution_id: String::new(),
             status,
+            first_event: None,
         }
     }
 }
@@ -201,9 +211,7 @@ impl InstanceClient {
         // A normal purge deletes children first, so that a retry still finds those that are left. A
         // forced one begins at the root, because a running parent would start more.
         if purge.insistence() == Insistence::Normal {
-            for member in levels.iter().flatten() {
-                InstanceRefusal::check_ended(member.status)?;
-            }
+            check_all_ended(&levels)?;
             levels.reverse();
         }
 
@@ -223,6 +231,39 @@ impl InstanceClient {
         } else {
             Ok(count)
         }
+    }
+
+    /// Checks that a purge which is not forced would not be refused, and changes nothing.
+    pub async fn check_purge(
+        &self,
+        root: &InstanceKey,
+        precondition: Option<&InstancePrecondition>,
+    ) -> Result<(), Error> {
+        let levels = self
+            .read_tree(root, precondition, Insistence::Normal)
+            .await?;
+        Ok(check_all_ended(&levels)?)
+    }
+
+    /// Finds an event that one of these children of `parent`, or one of their descendants, has
+    /// received.
+    pub async fn find_received_event(
+        &self,
+        parent: &InstanceKey,
+        parent_execution: &str,
+        children: Vec<InstanceAddress>,
+    ) -> Result<Option<DescendantEvent>, Error> {
+        let first_level = child_keys(parent, parent_execution, children).collect();
+        let levels = self
+            .read_levels(parent, first_level, None, Insistence::Forced)
+            .await?;
+
+        Ok(levels.into_iter().flatten().find_map(|member| {
+            Some(DescendantEvent {
+                name: member.first_event?,
+                instance: member.key,
+            })
+        }))
     }
 
     /// Purges one instance, and returns 1, or 0 if it is already gone.
@@ -260,8 +301,21 @@ impl InstanceClient {
         root_precondition: Option<&InstancePrecondition>,
         insistence: Insistence,
     ) -> Result<Vec<Vec<TreeMember>>, Error> {
+        let first_level = vec![(root.clone(), None)];
+        self.read_levels(root, first_level, root_precondition, insistence)
+            .await
+    }
+
+    /// Reads a part of the tree of `root` like [`Self::read_tree`]. It begins with the instances of
+    /// `next_level`, each with the execution of its parent.
+    async fn read_levels(
+        &self,
+        root: &InstanceKey,
+        mut next_level: Vec<(InstanceKey, Option<String>)>,
+        root_precondition: Option<&InstancePrecondition>,
+        insistence: Insistence,
+    ) -> Result<Vec<Vec<TreeMember>>, Error> {
         let mut levels = Vec::new();
-        let mut next_level = vec![(root.clone(), None::<String>)];
         let mut descendants = 0;
 
         while !next_level.is_empty() {
@@ -293,13 +347,9 @@ impl InstanceClient {
                     }
 
                     let execution_id = execution.id().to_owned();
-                    for child in execution.children() {
-                        let child = InstanceKey::new(root.namespace.clone(), child.app, child.id);
-                        if child.check().is_ok() {
-                            next_level.push((child, Some(execution_id.clone())));
-                        }
-                        descendants += 1;
-                    }
+                    let children = execution.children();
+                    descendants += children.len();
+                    next_level.extend(child_keys(root, &execution_id, children));
                     if descendants > MAX_TREE_SIZE {
                         let reason = format!(
                             "'{}' has more than {MAX_TREE_SIZE} descendants: purge its children \
@@ -316,6 +366,7 @@ impl InstanceClient {
                         parent_execution,
                         execution_id,
                         status: execution.status(),
+                        first_event: first_received_event(&execution).map(str::to_owned),
                     });
                 }
             }
@@ -360,6 +411,32 @@ impl InstanceClient {
             }
         })
     }
+}
+
+/// Returns the valid keys of `children`, each with the execution of its parent.
+fn child_keys(
+    relative: &InstanceKey,
+    parent_execution: &str,
+    children: Vec<InstanceAddress>,
+) -> impl Iterator<Item = (InstanceKey, Option<String>)> {
+    children
+        .into_iter()
+        .map(|child| InstanceKey::new(relative.namespace.clone(), child.app, child.id))
+        .filter(|child| child.check().is_ok())
+        .map(|child| (child, Some(parent_execution.to_owned())))
+}
+
+/// Refuses a tree in which an instance has not ended, and names it if it is not the root.
+fn check_all_ended(levels: &[Vec<TreeMember>]) -> Result<(), InstanceRefusal> {
+    for member in levels.iter().flatten() {
+        InstanceRefusal::check_ended(member.status).map_err(|refusal| {
+            match member.parent_execution {
+                Some(_) => refusal.for_child(&member.key.id),
+                None => refusal,
+            }
+        })?;
+    }
+    Ok(())
 }
 
 /// Leaves out each child that the app of its parent may not purge, with its descendants.

@@ -29,7 +29,7 @@ use prometheus::proto::{MetricFamily, MetricType};
 use tokio::sync::OnceCell;
 
 use crate::access::WorkflowAccess;
-use crate::client::{AwaitedState, InstanceClient};
+use crate::client::{AwaitedState, DescendantEvent, InstanceClient};
 use crate::error::Error;
 use crate::lanes::Keyed;
 use crate::owner::{Backlog, WorkflowContext};
@@ -341,6 +341,12 @@ impl Workflows {
         }
     }
 
+    /// Checks that a recursive purge which is not forced would find only ended instances.
+    pub(crate) async fn check_purge(&self, key: &InstanceKey) -> Result<(), Error> {
+        let precondition = self.precondition.as_ref();
+        self.context.client.check_purge(key, precondition).await
+    }
+
     /// Starts a copy of an ended instance at one of its tasks. Returns the id of the copy. As in
     /// Dapr, the copy does not get the events that arrived after that task.
     ///
@@ -367,7 +373,9 @@ impl Workflows {
         request.new_instance_id = Some(id.clone());
 
         let execution = self.rerun_source(source).await?;
-        let copy = rerun::copy(&execution, &request, LaterEvents::Drop)?;
+        let copy = self
+            .build_copy(source, &execution, &request, LaterEvents::Drop)
+            .await?;
         self.start_copy(&source.workflow_app().instance(id.as_str()), copy)
             .await?;
         Ok(id)
@@ -387,7 +395,40 @@ impl Workflows {
         Ok(execution)
     }
 
-    /// Creates an instance from the result of [`rerun::copy`].
+    /// Builds the request that creates the copy of the instance `key`. See [`rerun::copy`].
+    ///
+    /// A rerun that promises to keep events is refused if a child would lose one.
+    pub(crate) async fn build_copy(
+        &self,
+        key: &InstanceKey,
+        source: &Execution,
+        request: &wire::RerunWorkflowFromEventRequest,
+        later_events: LaterEvents,
+    ) -> Result<InstanceOperation, Error> {
+        let copy = rerun::copy(source, request, later_events)?;
+        if later_events == LaterEvents::Drop {
+            return Ok(copy);
+        }
+
+        let children = rerun::restarted_children(source, request.event_id);
+        let client = &self.context.client;
+        match client
+            .find_received_event(key, source.id(), children)
+            .await?
+        {
+            None => Ok(copy),
+            Some(DescendantEvent { instance, name }) => {
+                let reason = format!(
+                    "the child '{}' would start again without its event '{name:.100}'; choose a \
+                     later step, or drop the events and send them again",
+                    instance.id
+                );
+                Err(InstanceRefusalKind::Invalid.because(reason).into())
+            }
+        }
+    }
+
+    /// Creates an instance from the result of [`Self::build_copy`].
     pub(crate) async fn start_copy(
         &self,
         key: &InstanceKey,

@@ -37,8 +37,21 @@ impl WorkflowOperator<'_> {
             return self.change_matching(out).await;
         }
 
-        for id in ids {
-            let changed = self.change_one(id).await.with_context(|| printable(id))?;
+        if let WorkflowActionArgs::Rerun(rerun) = &self.args {
+            ensure!(
+                rerun.new_instance_id.is_none() || ids.len() == 1,
+                "--new-instance-id names one copy, so give only one instance"
+            );
+        }
+
+        for (index, id) in ids.iter().enumerate() {
+            let changed = self.change_one(id).await.with_context(|| {
+                if index + 1 < ids.len() {
+                    format!("{} (the ids after it were not tried)", printable(id))
+                } else {
+                    printable(id)
+                }
+            })?;
             print_changed(out, self.args.action(), &changed)?;
         }
         Ok(())
@@ -101,7 +114,14 @@ impl WorkflowOperator<'_> {
         let mut failed = 0;
 
         loop {
-            let page = self.node.send(request.clone(), self.args.body()).await?;
+            let page = match self.node.send(request.clone(), self.args.body()).await {
+                Ok(page) => page,
+                Err(error) if request.after.is_none() => return Err(error.into()),
+                Err(error) => {
+                    writeln!(out, "{}", summary(&request, changed, skipped))?;
+                    return Err(error).context("the command was interrupted; it can be repeated");
+                }
+            };
             if !request.dry_run {
                 for instance in &page.changed {
                     print_changed(out, request.action, instance)?;

@@ -19,7 +19,7 @@ use callboard_workflow_core::events::from_wire;
 use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::refusal::InstanceRefusalKind;
 use callboard_workflow_core::requests::{Insistence, Payloads, TreeReach};
-use callboard_workflow_core::rerun::{self, RerunStep};
+use callboard_workflow_core::rerun::RerunStep;
 use futures_util::{StreamExt, stream};
 
 use super::{MAX_CONCURRENT, insistence, json_payload, listing, non_blank, reruns};
@@ -161,6 +161,8 @@ enum SkipReason {
     Stalled,
     #[error("it ends with its parent")]
     EndsWithParent,
+    #[error("{0}")]
+    OpenChild(Error),
     #[error("it is a child, and runs again only with its parent")]
     Child,
     #[error("it is the copy of an earlier rerun")]
@@ -216,10 +218,7 @@ impl BulkChange {
             BulkAction::Terminate if self.has_matching_parent(key).await? => {
                 return Err(SkipReason::EndsWithParent.into());
             }
-            BulkAction::Terminate
-            | BulkAction::Suspend
-            | BulkAction::Resume
-            | BulkAction::Purge
+            BulkAction::Terminate | BulkAction::Suspend | BulkAction::Resume
                 if self.request.dry_run => {}
             BulkAction::Terminate => {
                 workflows
@@ -254,12 +253,28 @@ impl BulkChange {
         }
     }
 
-    async fn purge(&self, workflows: &Workflows, key: &InstanceKey) -> Result<(), Error> {
-        let insistence = insistence(self.request.force);
-        match workflows.purge(key, TreeReach::Recursive, insistence).await {
+    /// Purges an instance with its children. A dry run only checks that they have ended.
+    async fn purge(&self, workflows: &Workflows, key: &InstanceKey) -> Result<(), Unchanged> {
+        let outcome = match (self.request.dry_run, insistence(self.request.force)) {
+            (true, Insistence::Forced) => Ok(()),
+            (true, Insistence::Normal) => workflows.check_purge(key).await,
+            (false, insistence) => workflows
+                .purge(key, TreeReach::Recursive, insistence)
+                .await
+                .map(drop),
+        };
+
+        match outcome {
             // The purge of its parent came first.
             Err(error) if error.is_refusal(InstanceRefusalKind::NotFound) => Ok(()),
-            outcome => outcome.map(drop),
+            // The instance itself has ended, or it would not match.
+            Err(error)
+                if error.is_refusal(InstanceRefusalKind::NotCompleted)
+                    || error.is_refusal(InstanceRefusalKind::Stalled) =>
+            {
+                Err(SkipReason::OpenChild(error).into())
+            }
+            outcome => Ok(outcome?),
         }
     }
 
@@ -290,7 +305,9 @@ impl BulkChange {
             ..Default::default()
         };
         let later_events = reruns::later_events(self.request.drop_events);
-        let copy = rerun::copy(&source, &request, later_events).map_err(Error::from)?;
+        let copy = workflows
+            .build_copy(key, &source, &request, later_events)
+            .await?;
         if self.request.dry_run {
             return Ok(id);
         }

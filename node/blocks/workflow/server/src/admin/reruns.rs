@@ -8,8 +8,9 @@ use callboard_admin::requests::RerunWorkflow;
 use callboard_admin::workflows::WorkflowAddress;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_proto::taskhub::RerunWorkflowFromEventRequest;
-use callboard_workflow_core::events::uuid;
-use callboard_workflow_core::rerun::{self as rules, LaterEvents, RerunStep};
+use callboard_workflow_core::events::{is_terminal, uuid};
+use callboard_workflow_core::keys::MAX_ID_BYTES;
+use callboard_workflow_core::rerun::{LaterEvents, RerunStep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{api_error, instance_key, json_payload};
@@ -44,7 +45,16 @@ pub async fn rerun(
                 "the instance has not called this activity",
             )
         })?,
-        (None, None) => RerunStep::First.find(&source).unwrap_or_default(),
+        (None, None) => match RerunStep::First.find(&source) {
+            Some(first) => first,
+            None if is_terminal(source.status()) => {
+                return Err(ApiError::bad_request(
+                    "the instance has ended before its first step: run the workflow anew",
+                ));
+            }
+            // The copy is refused, because the instance has not ended.
+            None => 0,
+        },
     };
 
     let id = request.new_id.unwrap_or_else(|| uuid(rand::random()));
@@ -56,8 +66,11 @@ pub async fn rerun(
         input,
         ..Default::default()
     };
-    let copy = rules::copy(&source, &rerun, later_events(request.drop_events))
-        .map_err(|refusal| api_error(refusal.into()))?;
+    let copy = api
+        .workflows
+        .build_copy(&key, &source, &rerun, later_events(request.drop_events))
+        .await
+        .map_err(api_error)?;
 
     api.workflows
         .start_copy(&key.workflow_app().instance(id.as_str()), copy)
@@ -81,6 +94,10 @@ pub const fn later_events(drop_events: bool) -> LaterEvents {
 /// Returns the id that a rerun by filter gives to the copy of this execution.
 pub fn copy_id(source_id: &str, execution_id: &str) -> String {
     let original = original_id(source_id).unwrap_or(source_id);
+    // The hash alone tells the copies apart, so a long id may lose its end.
+    let capacity = MAX_ID_BYTES - COPY_INFIX.len() - HASH_DIGITS;
+    let original = &original[..original.floor_char_boundary(capacity)];
+
     let hash = xxh3_64(execution_id.as_bytes()) as u32;
     format!("{original}{COPY_INFIX}{hash:0HASH_DIGITS$x}")
 }
@@ -106,5 +123,11 @@ mod tests {
         for id in ["order-7", "order-rerun-7", "order-rerun-tomorrow"] {
             assert_eq!(original_id(id), None, "{id}");
         }
+    }
+
+    #[test]
+    fn the_copy_of_the_longest_id_has_a_valid_id() {
+        let longest = "ü".repeat(MAX_ID_BYTES / 2);
+        assert!(copy_id(&longest, "first").len() <= MAX_ID_BYTES);
     }
 }
