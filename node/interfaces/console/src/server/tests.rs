@@ -173,6 +173,16 @@ async fn every_page_shows_a_script_tag_as_text() {
 }
 
 #[tokio::test]
+async fn an_unknown_status_offers_no_change_of_workflows() {
+    let console = console();
+    for (status, has_actions) in [("", true), ("bogus", false)] {
+        let target = format!("/workflows?app=shop&status={status}");
+        let (_, page) = ask(&console, "GET", &target, "operator", String::new()).await;
+        assert_eq!(page.contains("/do/change-workflows"), has_actions, "{page}");
+    }
+}
+
+#[tokio::test]
 async fn a_stranger_gets_only_the_login_page() {
     let (head, page) = ask(&console(), "GET", "/actors", "", String::new()).await;
     assert_eq!(head.status(), 401);

@@ -16,7 +16,7 @@ use futures_util::future::join3;
 use super::{DROP_EVENTS_LABEL, app_link, instance_link, label_and_tone, status_badge};
 use crate::pages::parts::{MAX_CELL_CHARS, PAGE_ROWS, render_result, row_key};
 use crate::view::{
-    ActionForm, ConsolePage, DataTable, Markup, Tone, badge, dash, panel, plain, tabs,
+    ActionForm, ConsolePage, DataTable, Markup, Tone, badge, dash, notice, panel, plain, tabs,
 };
 use crate::visit::{PageVisit, relative_time, url};
 
@@ -25,12 +25,19 @@ const BULK_PAGE: PageLimit = PageLimit(500);
 
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
     let query = &visit.query;
+    let status = WorkflowPhase::from_name(query.get("status"));
+    if status.is_none() && !query.get("status").is_empty() {
+        // Without the status, the bulk actions would reach all instances.
+        let refusal = notice(Tone::Bad, "There is no such status.", Markup::default());
+        return ConsolePage::new("workflows", "/workflows", "Workflows").with(refusal);
+    }
+
     let search = ListWorkflows {
         namespace: query.non_empty("namespace"),
         app: query.non_empty("app"),
         id_prefix: None,
         name: query.non_empty("name"),
-        status: WorkflowPhase::from_name(query.get("status")),
+        status,
         since: query.non_empty("since"),
         before: query.non_empty("before"),
         diagnose: true,
@@ -270,6 +277,7 @@ impl BulkForms<'_> {
         form.field("activity", "From the activity", "", "the one that failed")
             .checkbox("dropEvents", DROP_EVENTS_LABEL)
             .checkbox("includeCopies", "Also the copies of earlier reruns")
+            .checkbox("dryRun", "Only count them")
             .primary()
             .with_output()
             .into_markup()
@@ -304,12 +312,18 @@ impl BulkForms<'_> {
                  cannot be undone."
             }
             BulkAction::Rerun => {
-                " Steps that ran in parallel with that step run again, too. Children, and instances \
-                 that have a copy already, are skipped."
+                " Each runs again from the chosen activity, with the steps that ran beside it. \
+                 Children, and instances that have a copy already, are skipped."
             }
         };
 
-        let button = format!("{} {total}", action.verb());
+        // The counts do not know which instances a rerun skips.
+        let bound = if action == BulkAction::Rerun {
+            "up to "
+        } else {
+            ""
+        };
+        let button = format!("{} {bound}{total}", action.verb());
         let question = format!(
             "{button} matching {noun} of {} ({})?{consequence}",
             request.app,
