@@ -151,44 +151,54 @@ async fn a_worker_that_joins_gets_its_share_and_activities_may_wait_for_each_oth
 mod soak {
     use super::*;
 
+    /// A first backlog, whose drain fills the node's bounded caches and buffers.
+    const FEW_STARTS: usize = 50_000;
     const STARTS: usize = 200_000;
-    /// How much the node may grow while the backlog drains.
-    const GROWTH: u64 = 128 << 20;
+    /// How much more memory the larger backlog may need at its peak.
+    const GROWTH: u64 = 96 << 20;
     /// How long another workflow of the app may take meanwhile.
     const OTHER_WORKFLOW: Duration = Duration::from_secs(5);
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "takes minutes: make soak"]
     async fn a_large_backlog_drains_with_flat_memory_while_other_workflows_end_at_once() {
-        let node = Setup::default().ready().await;
+        // By default the store's cache grows with what it reads, up to an eighth of the machine.
+        let node = Setup::default().arg("--store-memory=64Mi").ready().await;
         let hub = TaskHub::for_node(&node);
-        let begun = Instant::now();
-        schedule_many(&hub, "call", STARTS, &json!({"name": "echo", "input": 1})).await;
-        wait_metric(&node, "waiting", "call", STARTS).await;
 
-        let before = resident_memory(node.id());
+        let small_peak = fill_and_drain(&node, &hub, "small", FEW_STARTS).await;
+        let large_peak = fill_and_drain(&node, &hub, "large", STARTS).await;
+        assert!(large_peak <= small_peak + GROWTH);
+    }
+
+    /// Starts `count` instances of the workflow `name` without a worker, and then runs them all.
+    /// Returns the node's highest resident memory in bytes.
+    async fn fill_and_drain(node: &Node, hub: &TaskHub, name: &str, count: usize) -> u64 {
+        let begun = Instant::now();
+        schedule_many(hub, name, count, &Value::Null).await;
+        wait_metric(node, "waiting", name, count).await;
+
+        let mut peak = resident_memory(node.id());
         println!(
-            "{STARTS} starts after {:.0?}; the node has {} MiB",
+            "{count} starts after {:.0?}; the node has {} MiB",
             begun.elapsed(),
-            before >> 20
+            peak >> 20
         );
 
-        let worker = hub.worker_like(Sdk::Java, &Program::samples()).await;
+        let program = Program::samples().workflow(name, |flow, _| flow.call("echo", json!(1)));
+        let worker = hub.worker_like(Sdk::Java, &program).await;
         let begun = Instant::now();
-        let mut peak = before;
         let mut slowest = Duration::ZERO;
         for round in 0.. {
             let started = Instant::now();
-            assert_eq!(
-                hub.run("chain", &format!("other-{round}"), json!(3)).await,
-                3
-            );
+            let id = format!("beside-{name}-{round}");
+            assert_eq!(hub.run("chain", &id, json!(3)).await, 3);
             slowest = slowest.max(started.elapsed());
             peak = peak.max(resident_memory(node.id()));
             worker.clear_record();
 
-            let turns = queue_metric(&node, "waiting", "call").await;
-            if turns + queue_metric(&node, "waiting", "echo").await == 0.0 {
+            let turns = queue_metric(node, "waiting", name).await;
+            if turns + queue_metric(node, "waiting", "echo").await == 0.0 {
                 break;
             }
         }
@@ -199,7 +209,8 @@ mod soak {
             begun.elapsed(),
             peak >> 20
         );
-        assert!(peak <= before + GROWTH && slowest <= OTHER_WORKFLOW);
+        assert!(slowest <= OTHER_WORKFLOW);
+
         for status in ["PENDING", "RUNNING", "FAILED", "STALLED"] {
             let path = format!("/cluster/v1/workflows?limit=1&status={status}");
             eventually(TIMEOUT, &format!("no instance is {status}"), async || {
@@ -208,6 +219,7 @@ mod soak {
             })
             .await;
         }
+        peak
     }
 
     #[tokio::test(flavor = "multi_thread")]
