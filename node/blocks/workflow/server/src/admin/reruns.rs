@@ -49,7 +49,7 @@ pub async fn rerun(
             Some(first) => first,
             None if is_terminal(source.status()) => {
                 return Err(ApiError::bad_request(
-                    "the instance has ended before its first step: run the workflow anew",
+                    "the instance ended before its first step: start a new instance instead",
                 ));
             }
             // The copy is refused, because the instance has not ended.
