@@ -144,9 +144,15 @@ impl PartitionOwner {
             // A claim and a hand-over exclude each other. A hand-over that comes during a claim
             // waits until the epoch has begun, because only then are there turns that it can drain.
             let claiming = self.claim_lock.clone().lock_owned().await;
+            // A hand-over on another thread may have retired the owner while this task was running.
+            // Another epoch would make its notice invalid, and so end the active actors.
+            if self.retired.is_cancelled() {
+                return;
+            }
             if !*leading.borrow() {
                 continue;
             }
+
             match self.claim().await {
                 Ok(lease) => {
                     self.run_epoch(lease, claiming).await;
@@ -498,5 +504,25 @@ impl PartitionOwner {
         self.serving_state()
             .ok()
             .map(|state| state.scheduler.table().mailboxes.counts())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::owner::stage_test::{Stage, with_timeout};
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_owner_that_is_retired_during_its_hand_over_claims_no_further_epoch() {
+        let stage = Stage::open().await;
+        let owner = &stage.partition;
+        let ended = with_timeout(owner.hand_over(DrainCause::OwnerMove)).await;
+        owner.retire();
+        drop(ended);
+
+        // `run_until_retired` stops this loop only where it has to wait.
+        with_timeout(owner.own_while_leading()).await;
+        let notice = owner.handover.lock().take().expect("no epoch has taken it");
+        assert_eq!(notice.epoch, stage.owner.epoch());
     }
 }
