@@ -13,11 +13,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::type_config::{LogId, RaftEntry, Vote, next_index};
+use callboard_machine::partition::{ActorCommand, ActorOp, PartitionCommand};
 
-/// The memory that an entry uses besides its encoded bytes: names, keys and lists are separate
-/// allocations.
-const ENTRY_OVERHEAD: usize = size_of::<(RaftEntry, usize)>() + 512;
+use crate::type_config::{EntryPayload, LogId, LogProposal, RaftEntry, Vote, next_index};
+
+/// The memory that any entry uses besides its encoded bytes.
+const ENTRY_OVERHEAD: usize = size_of::<CachedEntry>() + 512;
+/// The memory of an allocated name or value besides its bytes: its header, and unused capacity.
+const ALLOCATION_OVERHEAD: usize = 32;
 
 /// The number of appended bytes between two size checkpoints.
 const CHECKPOINT_BYTES: u64 = 1 << 20;
@@ -51,11 +54,57 @@ pub struct TailRead {
     pub generation: u64,
 }
 
+/// An entry in memory.
+struct CachedEntry {
+    entry: RaftEntry,
+    encoded_bytes: usize,
+    /// An estimate of the memory of the decoded entry.
+    memory_bytes: usize,
+}
+
+impl CachedEntry {
+    fn new(entry: RaftEntry, encoded_bytes: usize) -> Self {
+        let commands: usize = actor_commands(&entry).iter().map(command_overhead).sum();
+        Self {
+            entry,
+            encoded_bytes,
+            memory_bytes: encoded_bytes + ENTRY_OVERHEAD + commands,
+        }
+    }
+
+    fn index(&self) -> u64 {
+        self.entry.log_id.index
+    }
+}
+
+fn actor_commands(entry: &RaftEntry) -> &[ActorCommand] {
+    let EntryPayload::Normal(LogProposal::Partition(command)) = &entry.payload else {
+        return &[];
+    };
+    match &**command {
+        PartitionCommand::Actor(command) => std::slice::from_ref(command),
+        PartitionCommand::Batch(batch) => &batch.commands,
+        PartitionCommand::Claim(_) | PartitionCommand::Noop { .. } | PartitionCommand::Split(_) => {
+            &[]
+        }
+    }
+}
+
+/// Estimates the memory of a command besides its encoded bytes. For small operations, such as those
+/// of a workflow step, it is several times as much as these.
+fn command_overhead(command: &ActorCommand) -> usize {
+    // The three parts of the actor's key, and a name and a value for each operation.
+    let allocations = 3 + 2 * command.ops.len();
+    size_of::<ActorCommand>()
+        + command.ops.capacity() * size_of::<ActorOp>()
+        + allocations * ALLOCATION_OVERHEAD
+}
+
 /// The most recent entries of a log, with its bounds, vote and committed id.
 pub struct LogTail {
     budget: Arc<TailBudget>,
-    /// The entries, and how much memory each takes.
-    entries: VecDeque<(RaftEntry, usize)>,
+    entries: VecDeque<CachedEntry>,
+    /// The memory of the entries.
     bytes: usize,
     /// The size checkpoints: for each `CHECKPOINT_BYTES` that this process has appended, the last
     /// index and the exact size.
@@ -150,7 +199,7 @@ impl LogTail {
     fn first_in_memory(&self) -> u64 {
         self.entries
             .front()
-            .map_or_else(|| next_index(self.last), |(entry, _)| entry.log_id.index)
+            .map_or_else(|| next_index(self.last), CachedEntry::index)
     }
 
     /// Appends an entry of `bytes` encoded bytes. It must follow the last one: a reader would take
@@ -172,9 +221,9 @@ impl LogTail {
                 .push_back((index, std::mem::take(&mut self.bytes_since_checkpoint)));
         }
 
-        let memory_bytes = bytes + ENTRY_OVERHEAD;
-        self.bytes += memory_bytes;
-        self.entries.push_back((entry, memory_bytes));
+        let cached = CachedEntry::new(entry, bytes);
+        self.bytes += cached.memory_bytes;
+        self.entries.push_back(cached);
     }
 
     /// Records that the disk has everything below `upto`, unless the log was truncated since
@@ -193,15 +242,15 @@ impl LogTail {
             && self
                 .entries
                 .front()
-                .is_some_and(|(entry, _)| entry.log_id.index < self.synced_below)
+                .is_some_and(|cached| cached.index() < self.synced_below)
         {
             self.pop_front();
         }
     }
 
     fn pop_front(&mut self) {
-        if let Some((_, bytes)) = self.entries.pop_front() {
-            self.bytes -= bytes;
+        if let Some(cached) = self.entries.pop_front() {
+            self.bytes -= cached.memory_bytes;
         }
     }
 
@@ -213,10 +262,10 @@ impl LogTail {
         while self
             .entries
             .back()
-            .is_some_and(|(entry, _)| entry.log_id.index >= end)
+            .is_some_and(|cached| cached.index() >= end)
         {
-            if let Some((_, bytes)) = self.entries.pop_back() {
-                self.bytes -= bytes;
+            if let Some(cached) = self.entries.pop_back() {
+                self.bytes -= cached.memory_bytes;
             }
         }
         while self
@@ -238,7 +287,7 @@ impl LogTail {
         while self
             .entries
             .front()
-            .is_some_and(|(entry, _)| entry.log_id.index <= upto.index)
+            .is_some_and(|cached| cached.index() <= upto.index)
         {
             self.pop_front();
         }
@@ -270,12 +319,12 @@ impl LogTail {
 
         let mut entries = Vec::new();
         let mut bytes = 0;
-        for (entry, memory_bytes) in self.entries.iter().skip(skip).take(count) {
+        for cached in self.entries.iter().skip(skip).take(count) {
             if bytes >= max_bytes {
                 break;
             }
-            bytes += memory_bytes - ENTRY_OVERHEAD;
-            entries.push(entry.clone());
+            bytes += cached.encoded_bytes;
+            entries.push(cached.entry.clone());
         }
 
         TailRead {
@@ -294,8 +343,10 @@ impl Drop for LogTail {
 
 #[cfg(test)]
 mod tests {
+    use callboard_types::{ActorKey, Epoch, Timestamp};
+
     use super::*;
-    use crate::type_config::{EntryPayload, log_id};
+    use crate::type_config::log_id;
 
     fn entry(term: u64, index: u64) -> RaftEntry {
         RaftEntry {
@@ -353,6 +404,29 @@ mod tests {
         (0..1_000).for_each(|index| tail.push(entry(1, index), 10));
         tail.mark_synced(1_000, 0);
         assert!(tail.find(0..1_000, usize::MAX).entries.len() < 200);
+    }
+
+    #[test]
+    fn each_operation_counts_with_what_it_takes_in_memory() {
+        const OPERATIONS: usize = 100;
+        let command = Arc::new(PartitionCommand::Actor(ActorCommand {
+            epoch: Epoch(1),
+            actor: ActorKey::new("n", "t", "a"),
+            write: None,
+            now: Timestamp(0),
+            ops: vec![ActorOp::Delete { key: "k".into() }; OPERATIONS],
+        }));
+
+        let mut tail = tail(10 * OPERATIONS * size_of::<ActorOp>());
+        for index in 0..20 {
+            let payload = EntryPayload::Normal(LogProposal::Partition(command.clone()));
+            let log_id = log_id(1, index);
+            tail.push(RaftEntry { log_id, payload }, 5 * OPERATIONS);
+        }
+        tail.mark_synced(20, 0);
+
+        let in_memory = tail.find(0..20, usize::MAX).entries.len();
+        assert!((5..10).contains(&in_memory), "{in_memory}");
     }
 
     #[test]
