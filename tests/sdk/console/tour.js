@@ -380,17 +380,27 @@ async function endsAWorkflow() {
 async function changesWorkflowsByFilter() {
   for (const id of ["order-18", "order-19"]) await ask("POST", `/v1.0/workflows/dapr/order/start?instanceID=${id}`, {});
   await follow("#summary a", "storefront", "workflows");
+  const change = async (panel, action) => {
+    await button(find(panel), action).click();
+    await sees("#confirm", `${action} matching instances of storefront`);
+    await page.click("#confirm-yes");
+  };
   for (const [action, report] of [
     ["Suspend 2", "Suspended: 2."],
     ["Resume 2", "Resumed: 2."],
     ["Terminate 2", "Terminated: 2."],
-    ["Purge 3", "Purged: 3."],
   ]) {
-    await button(find("#instances"), action).click();
-    await sees("#confirm", `${action} matching instances of storefront`);
-    await page.click("#confirm-yes");
+    await change("#instances", action);
     await reports(report);
   }
+
+  await open(`${page.url()}&status=TERMINATED`, "workflows");
+  await page.check("#rerun [name=dryRun]");
+  await change("#rerun", "Rerun up to 3");
+  await sees("#rerun output", "Would rerun: 0. Skipped: 3.");
+
+  await change("#instances", "Purge 3");
+  await reports("Purged: 3.");
   await sees("#instances .empty");
 }
 

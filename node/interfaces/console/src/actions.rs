@@ -198,11 +198,7 @@ async fn perform(
         RerunWorkflow::NAME => rerun(visit, parse_request(form)?, body).await?,
         ChangeWorkflows::NAME => {
             let first: ChangeWorkflows = parse_request(form)?;
-            let verb = if first.dry_run {
-                format!("Would {}", first.action.verb().to_lowercase())
-            } else {
-                first.action.past_tense().to_owned()
-            };
+            let verb = first.outcome_verb();
             change_all(visit, &verb, move |after| ChangeWorkflows {
                 after,
                 ..first.clone()

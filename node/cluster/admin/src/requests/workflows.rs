@@ -153,6 +153,16 @@ impl ChangeWorkflows {
         };
         WorkflowPhase::ALL.into_iter().filter(is_selected).collect()
     }
+
+    /// Returns the words with which a report of the outcome begins, such as `Purged`, or
+    /// `Would purge` for a dry run.
+    pub fn outcome_verb(&self) -> String {
+        if self.dry_run {
+            format!("Would {}", self.action.verb().to_lowercase())
+        } else {
+            self.action.past_tense().to_owned()
+        }
+    }
 }
 
 /// Gives each request the parameters that name an instance.

@@ -206,12 +206,8 @@ fn print_changed(
 /// Returns the last line of a change by filter.
 fn summary(request: &ChangeWorkflows, changed: usize, skipped: usize) -> String {
     let changed = human::pluralize(changed, "instance", "instances");
-    let (verb, skip) = if request.dry_run {
-        let verb = request.action.verb().to_lowercase();
-        (format!("Would {verb}"), "skip")
-    } else {
-        (request.action.past_tense().to_owned(), "skipped")
-    };
+    let verb = request.outcome_verb();
+    let skip = if request.dry_run { "skip" } else { "skipped" };
 
     match skipped {
         0 => format!("{verb} {changed}."),
