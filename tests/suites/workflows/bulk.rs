@@ -169,6 +169,29 @@ async fn a_rerun_by_filter_makes_one_copy_of_each_instance_at_the_step_that_fail
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_rerun_by_filter_does_not_repeat_the_work_of_a_copy_that_is_purged() {
+    let (node, hub) = dedicated_node(Setup::new("shop")).await;
+    let is_repaired = Arc::new(AtomicBool::new(false));
+    let _worker = hub.worker(&shop(is_repaired.clone())).await;
+    fail_order(&hub, "a").await;
+    fail_order(&hub, "b").await;
+    copies(&node, "rerun a --activity ship --new-instance-id too-early");
+    assert_eq!(hub.failure("too-early").await, "no carrier");
+    is_repaired.store(true, Ordering::Relaxed);
+
+    // The operator tries one instance by its id, and then reruns the rest.
+    for (line, original) in [("rerun a --activity ship", "a"), ("rerun --all", "b")] {
+        let made = copies(&node, line);
+        assert_eq!(made.len(), 1, "{line}");
+        assert_eq!(hub.output(&made[0]).await, original);
+    }
+
+    prints(&node, "purge --all -s completed", "Purged 2 instances.\n");
+    prints(&node, "rerun --all", "Reran 0 instances, and skipped 3.\n");
+    assert_eq!(copies(&node, "rerun b --activity ship").len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_the_rerun_of_an_operator_keeps_the_events_that_arrived_after_its_step() {
     let (node, hub) = dedicated_node(Setup::new("shop")).await;
     let is_repaired = Arc::new(AtomicBool::new(false));
@@ -176,7 +199,7 @@ async fn only_the_rerun_of_an_operator_keeps_the_events_that_arrived_after_its_s
     fail_order(&hub, "a").await;
     is_repaired.store(true, Ordering::Relaxed);
 
-    for line in ["rerun a --activity echo", "rerun --all --activity echo"] {
+    for line in ["rerun --all --activity echo", "rerun a --activity echo"] {
         assert_eq!(hub.output(&copies(&node, line)[0]).await, "a", "{line}");
     }
 

@@ -13,7 +13,7 @@ use crate::refusal::{InstanceRefusal, InstanceRefusalKind};
 use crate::requests::{InstanceChange, InstanceOperation, TaskResult};
 use crate::rerun::{self, LaterEvents, RerunStep};
 use crate::stage_test::{
-    NOW, WorkflowStage, action, activity, end, raise, raised_names, terminate, timer,
+    NOW, WorkflowStage, action, activity, end, raise, raised_names, start, terminate, timer,
 };
 
 const SOON: Timestamp = Timestamp::from_secs(1_010);
@@ -254,4 +254,27 @@ fn a_rerun_is_refused_if_the_events_do_not_fit_into_its_inbox() {
     assert_eq!(refusal.kind(), InstanceRefusalKind::Invalid);
     assert!(stage.rows("b").is_empty());
     rerun_as_b(&mut stage, LaterEvents::Drop).unwrap();
+}
+
+#[test]
+fn only_the_execution_that_was_copied_records_its_copy() {
+    let mut stage = WorkflowStage::after_first_turn(vec![activity(0)]);
+    stage.request("a", terminate()).unwrap();
+    let original = stage.stored("a");
+    let record = InstanceChange {
+        precondition: Some(original.precondition()),
+        ..InstanceChange::new(u64::MAX, InstanceOperation::RecordCopy("b".into()))
+    };
+    let mut send = |change| stage.update("a", |instance| instance.change(change, SOON));
+
+    send(record.clone()).unwrap();
+    assert_eq!(stage.stored("a").copy_id(), Some("b"));
+    // Retention counts from the last update, which has not changed.
+    assert_eq!(stage.stored("a").state(), original.state());
+
+    let mut send = |change| stage.update("a", |instance| instance.change(change, SOON));
+    send(InstanceChange::new(u64::MAX - 1, start())).unwrap();
+    let refusal = send(record).unwrap_err();
+    assert_eq!(refusal.kind(), InstanceRefusalKind::Replaced);
+    assert_eq!(stage.stored("a").copy_id(), None);
 }

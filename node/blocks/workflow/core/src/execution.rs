@@ -161,6 +161,16 @@ impl Execution {
             .as_deref()
     }
 
+    /// Whether a rerun has created the instance.
+    pub fn is_copy(&self) -> bool {
+        self.meta.is_copy
+    }
+
+    /// The id of the latest copy that a rerun has made. That instance may have been purged since.
+    pub fn copy_id(&self) -> Option<&str> {
+        self.meta.copy_id.as_deref()
+    }
+
     /// All children, including those that have ended.
     pub fn children(&self) -> Vec<InstanceAddress> {
         self.history.children().into_iter().collect()

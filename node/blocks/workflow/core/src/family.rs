@@ -74,6 +74,14 @@ impl Execution {
         }
     }
 
+    /// Returns the precondition that only this execution meets.
+    pub fn precondition(&self) -> InstancePrecondition {
+        InstancePrecondition {
+            name: self.meta.name.clone(),
+            created: Some(self.meta.created),
+        }
+    }
+
     /// Checks that this is the execution that the sender of a request has seen.
     ///
     /// # Errors

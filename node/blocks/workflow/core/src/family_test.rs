@@ -403,7 +403,7 @@ fn the_rows_keep_their_bytes() {
 }
 
 #[test]
-fn the_fields_of_stalls_and_queues_keep_their_bytes() {
+fn the_fields_of_stalls_queues_and_reruns_keep_their_bytes() {
     let entry = QueueEntry {
         app: "a".into(),
         is_turn: true,
@@ -417,15 +417,19 @@ fn the_fields_of_stalls_and_queues_keep_their_bytes() {
         stall_retry_at: Some(3),
         losses: [(4, 5)].into(),
         queued: vec![entry],
+        copy_id: Some("c".into()),
+        is_copy: true,
         ..InstanceMeta::default()
     };
 
-    let fields: [&[u8]; 5] = [
+    let fields: [&[u8]; 7] = [
         b"\x80\x01\x01",
         b"\x88\x01\x07",
         b"\x90\x01\x03",
         b"\x9a\x01\x04\x08\x04\x10\x05",
         b"\xa2\x01\x0c\x0a\x01a\x10\x01\x1a\x01n\x20\x06\x28\x07",
+        b"\xaa\x01\x01c",
+        b"\xb0\x01\x01",
     ];
     assert_eq!(prost::Message::encode_to_vec(&meta), fields.concat());
 }

@@ -226,6 +226,10 @@ impl WorkflowInstance {
                 self.finish_task(result, now);
                 self.execution().map_or(Ok(()), Execution::check_not_full)?
             }
+            InstanceOperation::RecordCopy(id) => {
+                target_execution(&mut self.execution, &change)?.meta.copy_id = Some(id);
+                self.uncommitted = Uncommitted::Step;
+            }
         }
         Ok(ChangeResponse::Done)
     }

@@ -60,7 +60,9 @@ pub fn required_permission(change: &InstanceChange) -> Option<WorkflowOperation>
 
     match change.operation.as_ref()? {
         InstanceOperation::Start(_) => Some(WorkflowOperation::Schedule),
-        InstanceOperation::Rerun(_) => Some(WorkflowOperation::Rerun),
+        InstanceOperation::Rerun(_) | InstanceOperation::RecordCopy(_) => {
+            Some(WorkflowOperation::Rerun)
+        }
         InstanceOperation::Raise(_) => Some(WorkflowOperation::Raise),
         InstanceOperation::Suspend(_) => Some(WorkflowOperation::Pause),
         InstanceOperation::Resume(_) => Some(WorkflowOperation::Resume),

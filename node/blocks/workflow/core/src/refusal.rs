@@ -64,7 +64,7 @@ impl InstanceRefusal {
 
     /// Refuses to reuse an id while a descendant of its instance runs.
     pub fn child_running(id: &str, child: &str) -> Self {
-        let reason = format!("child workflow '{child}': orchestration has not yet completed");
+        let reason = Self::not_completed().for_child(child);
         InstanceRefusalKind::AlreadyExists
             .because(format!("cannot recreate workflow with ID '{id}': {reason}"))
     }
@@ -83,6 +83,10 @@ impl InstanceRefusal {
         InstanceRefusalKind::Stalled.because("workflow is stalled")
     }
 
+    fn not_completed() -> Self {
+        InstanceRefusalKind::NotCompleted.because("orchestration has not yet completed")
+    }
+
     /// Checks the status for a purge that is not forced.
     ///
     /// # Errors
@@ -94,7 +98,7 @@ impl InstanceRefusal {
         } else if status == OrchestrationStatus::Stalled {
             Err(Self::stalled())
         } else {
-            Err(InstanceRefusalKind::NotCompleted.because("orchestration has not yet completed"))
+            Err(Self::not_completed())
         }
     }
 

@@ -31,7 +31,7 @@ pub struct InstanceChange {
     #[prost(message, optional, tag = "4")]
     pub retention: Option<RetentionTimes>,
     /// The requested operation.
-    #[prost(oneof = "InstanceOperation", tags = "5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "InstanceOperation", tags = "5, 6, 7, 8, 9, 10, 11, 12, 16")]
     pub operation: Option<InstanceOperation>,
     /// What the sender has seen of the instance. A result ignores it, and a start checks it only
     /// against the execution that it would replace.
@@ -136,6 +136,9 @@ pub enum InstanceOperation {
     /// Gives an activity or a child its result.
     #[prost(message, tag = "12")]
     Finish(TaskResult),
+    /// Records that a rerun has made the copy with this id.
+    #[prost(string, tag = "16")]
+    RecordCopy(String),
 }
 
 /// How a rerun begins.

@@ -4,7 +4,8 @@
 //! The sender of an external event does not send it again to the copy. So a rerun can keep the
 //! events that arrived after the task: they wait in the inbox of the copy, like any early event.
 //! A child that starts again is a new instance, which has none of its events: see
-//! [`restarted_children`].
+//! [`restarted_children`]. They are not passed on, because the copy may start other children than
+//! the original did, and a payment must not reach the wrong one.
 
 use std::collections::BTreeSet;
 
@@ -275,6 +276,7 @@ pub(crate) fn begin(
     // `begin` has queued a start event, but the copied history brings its own.
     execution.inbox.clear();
     execution.inbox_bytes = 0;
+    execution.meta.is_copy = true;
     execution.meta.first_turn = Some(scope.now.0);
     execution.meta.needs_turn = rerun.needs_turn;
     execution.meta.is_suspended = is_suspended_after(&rerun.events);

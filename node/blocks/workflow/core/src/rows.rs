@@ -107,6 +107,12 @@ pub struct InstanceMeta {
     /// The work that waits in queues on disk.
     #[prost(message, repeated, tag = "20")]
     pub queued: Vec<QueueEntry>,
+    /// The id of the latest copy that a rerun has made of this execution.
+    #[prost(string, optional, tag = "21")]
+    pub copy_id: Option<String>,
+    /// Whether a rerun has created the instance.
+    #[prost(bool, tag = "22")]
+    pub is_copy: bool,
 }
 
 impl InstanceMeta {

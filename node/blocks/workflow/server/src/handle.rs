@@ -376,8 +376,7 @@ impl Workflows {
         let copy = self
             .build_copy(source, &execution, &request, LaterEvents::Drop)
             .await?;
-        self.start_copy(&source.workflow_app().instance(id.as_str()), copy)
-            .await?;
+        self.start_copy(source, &execution, &id, copy).await?;
         Ok(id)
     }
 
@@ -428,13 +427,59 @@ impl Workflows {
         }
     }
 
-    /// Creates an instance from the result of [`Self::build_copy`].
+    /// Creates the instance `copy_id` from the result of [`Self::build_copy`], and records that in
+    /// the original, the instance `key`.
+    ///
+    /// A failure to record it is only logged: the caller would try again, and make a second copy.
     pub(crate) async fn start_copy(
+        &self,
+        key: &InstanceKey,
+        source: &Execution,
+        copy_id: &str,
+        copy: InstanceOperation,
+    ) -> Result<(), Error> {
+        self.create_copy(&key.workflow_app().instance(copy_id), copy)
+            .await?;
+
+        if let Err(error) = self.record_copy(key, source, copy_id).await {
+            tracing::warn!(
+                id = &*key.id,
+                copy_id,
+                %error,
+                "cannot record that the workflow has been rerun; a rerun by filter may repeat it"
+            );
+        }
+        Ok(())
+    }
+
+    /// Creates an instance from the result of [`Self::build_copy`].
+    pub(crate) async fn create_copy(
         &self,
         key: &InstanceKey,
         copy: InstanceOperation,
     ) -> Result<(), Error> {
         self.change(key, copy, Insistence::Normal).await
+    }
+
+    /// Records in an execution that it has a copy, unless it has been purged or replaced since.
+    pub(crate) async fn record_copy(
+        &self,
+        key: &InstanceKey,
+        source: &Execution,
+        copy_id: &str,
+    ) -> Result<(), Error> {
+        let record = InstanceOperation::RecordCopy(copy_id.to_owned());
+        let workflows = self.with_precondition(Some(source.precondition()));
+
+        match workflows.change(key, record, Insistence::Normal).await {
+            Err(error)
+                if error.is_refusal(InstanceRefusalKind::NotFound)
+                    || error.is_refusal(InstanceRefusalKind::Replaced) =>
+            {
+                Ok(())
+            }
+            outcome => outcome,
+        }
     }
 
     /// Returns the events of the past turns.

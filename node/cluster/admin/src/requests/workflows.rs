@@ -93,7 +93,7 @@ requests! {
         /// Lets each rerun drop the events that arrived after its step.
         #[serde(rename = "dropEvents", default, skip_serializing_if = "std::ops::Not::not")]
         pub drop_events: bool,
-        /// Also reruns the copies that an earlier rerun by filter has made.
+        /// Also reruns the copies that earlier reruns have made.
         #[serde(rename = "includeCopies", default, skip_serializing_if = "std::ops::Not::not")]
         pub include_copies: bool,
         /// The maximum number of instances in the page.

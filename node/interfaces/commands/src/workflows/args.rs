@@ -216,7 +216,7 @@ pub struct WorkflowRerunArgs {
     /// Do not give the copy the events that arrived after the step
     #[arg(long)]
     pub drop_events: bool,
-    /// Also rerun the copies that an earlier rerun by filter has made
+    /// Also rerun the copies that earlier reruns have made
     #[arg(long, conflicts_with = "ids")]
     pub include_copies: bool,
     /// Without it a random one

@@ -280,17 +280,24 @@ impl BulkChange {
 
     /// Starts the copy of an instance, unless this is a dry run. Returns the id of the copy.
     async fn rerun(&self, workflows: &Workflows, key: &InstanceKey) -> Result<String, Unchanged> {
-        if !self.request.include_copies && reruns::original_id(&key.id).is_some() {
+        let source = workflows.rerun_source(key).await?;
+        if source.is_copy() && !self.request.include_copies {
             return Err(SkipReason::IsCopy.into());
         }
-        let source = workflows.rerun_source(key).await?;
         if source.parent_execution().is_some() {
             return Err(SkipReason::Child.into());
         }
+        if let Some(id) = source.copy_id() {
+            return Err(SkipReason::HasCopy(id.to_owned()).into());
+        }
 
+        // An earlier request may have been interrupted before it recorded its copy.
         let id = reruns::copy_id(&key.id, source.id());
         let copy_key = key.workflow_app().instance(id.as_str());
         if workflows.get(&copy_key, Payloads::Without).await?.is_some() {
+            if !self.request.dry_run {
+                workflows.record_copy(key, &source, &id).await?;
+            }
             return Err(SkipReason::HasCopy(id).into());
         }
 
@@ -312,13 +319,14 @@ impl BulkChange {
             return Ok(id);
         }
 
-        match self.workflows.start_copy(&copy_key, copy).await {
-            Ok(()) => Ok(id),
+        match self.workflows.create_copy(&copy_key, copy).await {
             // Another request with the same filter came first.
             Err(error) if error.is_refusal(InstanceRefusalKind::AlreadyExists) => {
-                Err(SkipReason::HasCopy(id).into())
+                return Err(SkipReason::HasCopy(id).into());
             }
-            Err(error) => Err(error.into()),
+            outcome => outcome?,
         }
+        workflows.record_copy(key, &source, &id).await?;
+        Ok(id)
     }
 }

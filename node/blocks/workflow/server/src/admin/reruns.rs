@@ -1,8 +1,8 @@
 //! The reruns of operators: how one is built, and the ids of the copies that a rerun by filter
 //! makes.
 //!
-//! Such an id follows from the execution that is copied. So a repeated request finds the copy that
-//! it has made before, and recognises a copy among the instances that match.
+//! Such an id follows from the execution that is copied. So neither two requests at once nor the
+//! repetition of an interrupted one can make two copies.
 
 use callboard_admin::requests::RerunWorkflow;
 use callboard_admin::workflows::WorkflowAddress;
@@ -73,7 +73,7 @@ pub async fn rerun(
         .map_err(api_error)?;
 
     api.workflows
-        .start_copy(&key.workflow_app().instance(id.as_str()), copy)
+        .start_copy(&key, &source, &id, copy)
         .await
         .map_err(api_error)?;
     Ok(WorkflowAddress {
@@ -103,7 +103,7 @@ pub fn copy_id(source_id: &str, execution_id: &str) -> String {
 }
 
 /// Returns the id of the original, if this is the id of a copy that a rerun by filter has made.
-pub fn original_id(id: &str) -> Option<&str> {
+fn original_id(id: &str) -> Option<&str> {
     let (original, hash) = id.rsplit_once(COPY_INFIX)?;
     let is_hash = hash.len() == HASH_DIGITS && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
     is_hash.then_some(original)

@@ -313,7 +313,7 @@ impl BulkForms<'_> {
             }
             BulkAction::Rerun => {
                 " Each runs again from the chosen activity, with the steps that ran beside it. \
-                 Children, and instances that have a copy already, are skipped."
+                 Children, and instances that have been rerun before, are skipped."
             }
         };
 
