@@ -162,8 +162,7 @@ mod soak {
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "takes minutes: make soak"]
     async fn a_large_backlog_drains_with_flat_memory_while_other_workflows_end_at_once() {
-        // By default the store's cache grows with what it reads, up to an eighth of the machine.
-        let node = Setup::default().arg("--store-memory=64Mi").ready().await;
+        let node = Setup::default().ready().await;
         let hub = TaskHub::for_node(&node);
 
         let small_peak = fill_and_drain(&node, &hub, "small", FEW_STARTS).await;
