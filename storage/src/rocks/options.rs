@@ -110,12 +110,17 @@ fn common_options(memory: &StoreMemory, open_files: Option<usize>, extra: &str) 
 
 /// Options of a column family whose flushes and compactions fit into the disk space that is kept
 /// free for them.
-fn sized_family(disk: DiskPlan) -> Options {
+fn sized_family(disk: DiskPlan, compression: DBCompressionType) -> Options {
     let mut options = Options::default();
     options.set_write_buffer_size(disk.write_buffer() as usize);
     options.set_target_file_size_base(disk.file_bytes());
     options.set_max_bytes_for_level_base(disk.base_level_bytes());
     options.set_max_compaction_bytes(disk.compaction_bytes());
+
+    // The only element applies to all levels. Unlike `set_compression_type`, the list also turns
+    // off RocksDB's `TryPickL0TrivialMove`, which ignores the limit above: it can leave a small
+    // file that spans the whole next level, and the compaction of that file rewrites the store.
+    options.set_compression_per_level(&[compression]);
     options
 }
 
@@ -139,8 +144,7 @@ pub fn log_db(memory: &StoreMemory, open_files: Option<usize>) -> Options {
 
 pub fn log_families(memory: &StoreMemory, pauses_compactions: bool) -> Vec<ColumnFamilyDescriptor> {
     let family = |name, buffer_bytes, max_buffers| {
-        let mut options = sized_family(memory.disk);
-        options.set_compression_type(DBCompressionType::None);
+        let mut options = sized_family(memory.disk, DBCompressionType::None);
         options.set_disable_auto_compactions(pauses_compactions);
         options.set_write_buffer_size(buffer_bytes);
         options.set_max_write_buffer_number(max_buffers);
@@ -190,8 +194,7 @@ pub fn state_family(memory: &StoreMemory) -> Options {
     blocks.set_partition_filters(true);
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
 
-    let mut options = sized_family(memory.disk);
-    options.set_compression_type(DBCompressionType::Lz4);
+    let mut options = sized_family(memory.disk, DBCompressionType::Lz4);
     options.set_max_write_buffer_number(STATE_WRITE_BUFFERS);
     options.set_block_based_table_factory(&blocks);
     options
@@ -289,4 +292,66 @@ pub fn bounded(start: &[u8], end: &[u8]) -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_iterate_range(start.to_vec()..end.to_vec());
     options
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::{DB, LiveFile, WaitForCompactOptions};
+
+    use super::*;
+
+    const LAST_LEVEL: i32 = 6;
+
+    /// Writes one file to level 0, and waits for the compactions that it causes.
+    fn flush_rows(db: &DB, keys: impl IntoIterator<Item = u8>, value: &[u8]) {
+        for key in keys {
+            db.put_opt([key], value, &state_write()).unwrap();
+        }
+        db.flush().unwrap();
+        db.wait_for_compact(&WaitForCompactOptions::default())
+            .unwrap();
+    }
+
+    /// Returns the bytes that a compaction of `file` into the last level reads there.
+    fn overlapped_bytes(file: &LiveFile, files: &[LiveFile]) -> usize {
+        files
+            .iter()
+            .filter(|below| below.level == LAST_LEVEL)
+            .filter(|below| below.start_key <= file.end_key && file.start_key <= below.end_key)
+            .map(|below| below.size)
+            .sum()
+    }
+
+    #[test]
+    fn a_few_distant_keys_do_not_cause_a_compaction_that_exceeds_the_plan() {
+        let plan = DiskPlan::new(0);
+        let mut options = state_family(&StoreMemory::new(64 * MIB, plan));
+        options.create_if_missing(true);
+        let dir = tempfile::tempdir().unwrap();
+        let db = DB::open(&options, dir.path()).unwrap();
+
+        // The last level gets 48 MiB, which is twice the planned size of a compaction.
+        let mut noise = vec![0; MIB];
+        rand::fill(&mut noise[..]);
+        flush_rows(&db, 1..=48, &noise);
+        db.compact_range(None::<&[u8]>, None::<&[u8]>);
+
+        // The level above it gets a file. Then a file with the first and the last key arrives,
+        // which overlaps nothing in that level. Every fourth file starts a compaction.
+        for _ in 0..4 {
+            flush_rows(&db, [0], b"small");
+        }
+        for _ in 0..4 {
+            flush_rows(&db, [1, 48], b"small");
+        }
+
+        let files = db.live_files().unwrap();
+        let largest = files
+            .iter()
+            .filter(|file| (1..LAST_LEVEL).contains(&file.level))
+            .map(|file| overlapped_bytes(file, &files))
+            .max()
+            .expect("a level above the last one has files");
+        assert!(largest as u64 <= plan.compaction_bytes(), "{largest} bytes");
+    }
 }
