@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use callboard_proto::taskhub::OrchestrationStatus;
 use callboard_tests::cluster::{Cluster, ids};
@@ -21,9 +22,11 @@ use crate::small_disk::{Disk, disk_skip_reason};
 use crate::wal::{end_of_records, log_file};
 
 const LOOPBACK: std::net::IpAddr = std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
-/// The size of a large value. [`MOST`] of them need more space than any log reserves.
+/// The size of a large value.
 const LARGE: usize = 1 << 20;
-const MOST: usize = 512;
+/// How long a node may run on a full disk. If it notices that in time, it refuses all entries. The
+/// first write that fails is then the flush of its state, which comes once a minute.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The space that is left on a nearly full disk.
 const SPARE: u64 = 30 << 20;
 /// The node whose disk fails.
@@ -54,7 +57,7 @@ async fn a_node_whose_disk_another_program_keeps_full_exits_and_restarts_once_sp
     }
     let (mut cluster, disk) = with_small_disk(3).await;
     let scene = Scene::begin(&mut cluster, "full", &[0, 1], 200.0).await;
-    write_much(&mut cluster, &disk).await;
+    keep_full_until_exit(&mut cluster, &disk).await;
     let ended = cluster.node_mut(VICTIM).wait_exit(TIMEOUT).await;
     assert!(!ended.success(), "{ended}");
     let log = cluster.node(VICTIM).log();
@@ -203,22 +206,22 @@ async fn one_node_of_three_whose_disk_is_nearly_full_blocks_no_writes_and_keeps_
     cluster.wait_settled().await;
 }
 
-/// Uses up the space that the log had reserved before its disk was full.
-async fn write_much(cluster: &mut Cluster, disk: &Disk) {
+/// Keeps the victim's disk full, and offers it large writes, until it has exited.
+async fn keep_full_until_exit(cluster: &mut Cluster, disk: &Disk) {
     let owners = Owners::fetch(cluster, 0).await;
     let value = json!("much ".repeat(LARGE / 5));
     let actor = owners.owned_by(0, &ids("much", 64)).remove(0);
     cluster.node(0).call(KIND, &actor, "who").await.expect(200);
-    for _ in 0..MOST {
-        if !cluster.node_mut(VICTIM).is_running() {
-            return;
-        }
+
+    eventually(EXIT_TIMEOUT, "the node exits", async || {
         disk.fill();
         cluster
             .node(0)
             .put_state(KIND, &actor, "much", value.clone())
             .await;
-    }
+        (!cluster.node_mut(VICTIM).is_running()).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
