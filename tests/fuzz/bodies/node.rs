@@ -817,9 +817,9 @@ pub fn resources_trip(data: &[u8]) {
 /// The envelope of a client of Nacos. Its content is not larger than itself.
 pub fn nacos_envelope(data: &[u8]) {
     let decoded = callboard_registry_server::fuzzing::NacosEnvelope::decode(data);
-    if let Ok(Ok((message, token))) = decoded.map(|envelope| envelope.open()) {
+    if let Ok(Ok((message, login))) = decoded.map(|envelope| envelope.open()) {
         assert!(
-            message.kind.len() + message.body.len() + token.map_or(0, |token| token.len())
+            message.kind.len() + message.body.len() + login.token.map_or(0, |token| token.len())
                 <= data.len()
         );
     }

@@ -1,12 +1,15 @@
 //! A flood does not end a node, and no actor type or client takes all of a limit that others need.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use callboard_tests::app::{App, Reply};
+use callboard_tests::http::request;
 use callboard_tests::ingress::IngressNode;
+use callboard_tests::nacos::{self, NacosClient};
 use callboard_tests::node::Setup;
-use callboard_tests::raw::RawConnection;
+use callboard_tests::raw::{RawConnection, RawOutcome};
+use callboard_tests::registry;
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
 use http::Method;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -16,6 +19,7 @@ use serde_json::json;
 const FEW_FILES: [&str; 2] = ["prlimit", "--nofile=1024:1024"];
 /// More connections than such a node has descriptors.
 const FLOOD: usize = 1_100;
+const ROOT_PASSWORD: &str = "Root_pwd_2026";
 
 /// Lets this process open the connections of a flood.
 fn raise_own_limit() {
@@ -182,4 +186,181 @@ async fn a_node_raises_its_limit_of_open_files_and_its_app_keeps_the_old_one() {
         .find_map(|line| line.strip_prefix("Max open files"))
         .expect("it lists open files");
     assert_eq!(files.split_whitespace().next(), Some("4096"));
+}
+
+/// A node with accounts and 32 MiB for bodies, and the ports at which a client needs no login.
+struct ExposedNode {
+    edge: IngressNode,
+    nacos: SocketAddr,
+    console: SocketAddr,
+}
+
+impl ExposedNode {
+    async fn start(app: &App) -> Self {
+        let nacos_port = nacos::free_port();
+        let routes = json!({ "routes": { "/cats": "actor:Cat" } });
+        let edge = IngressNode::start(&routes, |setup| {
+            setup
+                .app(app)
+                .arg(format!("--nacos-port={nacos_port}"))
+                .args(&["--max-body-memory=32Mi", "--registry-accounts"])
+                .env("CALLBOARD_REGISTRY_ROOT_PASSWORD", ROOT_PASSWORD)
+                .env("DAPR_API_TOKEN", "of-the-app")
+        })
+        .await;
+
+        let entry = edge.node.get("/cluster/v1/console").send().await;
+        let console_port = entry.expect(200).json()["port"].as_u64().expect("a port");
+        Self {
+            edge,
+            nacos: (Ipv4Addr::LOCALHOST, nacos_port).into(),
+            console: (Ipv4Addr::LOCALHOST, console_port as u16).into(),
+        }
+    }
+
+    /// Writes state and calls an actor as the app, with bodies of 1 MB.
+    async fn work_as_app(&self) {
+        let node = &self.edge.node;
+        let value = "x".repeat(1_000_000);
+        node.post("/v1.0/state/statestore")
+            .header("dapr-api-token", "of-the-app")
+            .json(&json!([{ "key": "large", "value": value }]))
+            .send()
+            .await
+            .expect(204);
+        node.post("/v1.0/actors/Cat/felix/method/feed")
+            .header("dapr-api-token", "of-the-app")
+            .body(value)
+            .send()
+            .await
+            .expect(200);
+    }
+
+    /// Returns the status of an actor call with a body of 1 MB through the ingress.
+    async fn call_through_ingress(&self) -> u16 {
+        let call = self.edge.post("/cats/tom/feed").body(vec![b'x'; 1_000_000]);
+        call.send().await.status
+    }
+
+    async fn log_in(&self) -> String {
+        let login = request(self.nacos, "POST", "/nacos/v1/auth/login")
+            .body(format!("username=root&password={ROOT_PASSWORD}"));
+        let response = login.send().await.expect(200).json();
+        response["accessToken"]
+            .as_str()
+            .expect("a token")
+            .to_owned()
+    }
+}
+
+/// Opens a connection that declares a body, and sends only its first bytes.
+async fn begin_upload(port: SocketAddr, path: &str, declared: usize, sent: usize) -> RawConnection {
+    let mut connection = RawConnection::connect(port).await;
+    let head =
+        format!("POST {path} HTTP/1.1\r\nhost: {port}\r\ncontent-length: {declared}\r\n\r\n");
+    // The node may have refused the request already.
+    let _ = connection
+        .write(&[head.as_bytes(), &vec![b'x'; sent]].concat())
+        .await;
+    connection
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bodies_that_are_declared_and_never_sent_take_no_memory() {
+    raise_own_limit();
+    let app = App::hosting(&["Cat"]).await;
+    let exposed = ExposedNode::start(&app).await;
+
+    let mut uploads = Vec::new();
+    for (port, path) in [
+        (exposed.nacos, "/nacos/v1/cs/configs"),
+        (exposed.console, "/login"),
+        (exposed.edge.address(), "/cats/tom/feed"),
+    ] {
+        for number in 0..40 {
+            // The small ones would fill what the large ones leave.
+            let declared = if number < 20 { 4 << 20 } else { 1 << 19 };
+            uploads.push(begin_upload(port, path, declared, 1).await);
+        }
+    }
+
+    exposed.work_as_app().await;
+    assert_eq!(exposed.call_through_ingress().await, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn external_clients_that_fill_their_memory_leave_the_app_its_share_and_can_log_in() {
+    let app = App::hosting(&["Cat"]).await;
+    let exposed = ExposedNode::start(&app).await;
+
+    let mut uploads = Vec::new();
+    for _ in 0..60 {
+        for (port, path) in [
+            (exposed.nacos, "/nacos/v1/cs/configs"),
+            (exposed.edge.address(), "/cats/tom/feed"),
+        ] {
+            uploads.push(begin_upload(port, path, 500_001, 500_000).await);
+        }
+    }
+    eventually(TIMEOUT, "the external share is full", async || {
+        (exposed.call_through_ingress().await == 503).then_some(())
+    })
+    .await;
+
+    exposed.work_as_app().await;
+    exposed.log_in().await;
+
+    drop(uploads);
+    eventually(TIMEOUT, "the memory is free again", async || {
+        (exposed.call_through_ingress().await == 200).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_body_is_read_only_after_a_login() {
+    let app = App::hosting(&["Cat"]).await;
+    let exposed = ExposedNode::start(&app).await;
+
+    // These bodies never end, so only a refusal by the head can respond to them.
+    let services = registry::path("microservices");
+    for (port, path, status) in [
+        (exposed.console, "/login", 401),
+        (exposed.console, "/do/call", 401),
+        (exposed.nacos, "/nacos/v1/auth/login", 401),
+        (exposed.nacos, "/nacos/v1/ns/instance", 403),
+        (exposed.nacos, services.as_str(), 401),
+    ] {
+        let mut upload = begin_upload(port, path, 100_000, 1).await;
+        let outcome = upload.read_outcome(TIMEOUT).await;
+        assert!(
+            matches!(outcome, RawOutcome::Responded(found, _) if found == status),
+            "{path}: {outcome:?}"
+        );
+    }
+
+    let text = "x".repeat(100_000);
+    let token = exposed.log_in().await;
+    request(exposed.nacos, "POST", &services)
+        .header("authorization", &format!("Bearer {token}"))
+        .json(&json!({ "service": { "serviceName": "stock", "properties": { "text": text } } }))
+        .send()
+        .await
+        .expect(200);
+    // The clients of Nacos 1 put the token into the form.
+    request(exposed.nacos, "POST", "/nacos/v1/cs/configs")
+        .body(format!("dataId=a&content={text}&accessToken={token}"))
+        .send()
+        .await
+        .expect(200);
+
+    // Without a token, the node does not read far enough to find that the message has no name.
+    let mut client = NacosClient::connect(exposed.nacos.port()).await;
+    let refused = client
+        .request("ConfigPublish", json!({ "content": text }))
+        .await;
+    assert_eq!(refused["errorCode"], 403, "{refused}");
+    client.token = token;
+    let config = json!({ "dataId": "b", "group": "DEFAULT_GROUP", "content": text });
+    client.request_ok("ConfigPublish", config).await;
 }

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use callboard_base::held::{HeldMemory, HeldResponse};
+use callboard_base::held::{BodyOrigin, HeldMemory, HeldResponse};
 use callboard_os::own_files::ProtectedFiles;
 use callboard_resources::DirectoryBinding;
 use rustix::fs::{
@@ -253,10 +253,10 @@ fn read(root: &BindingRoot, directories: &[&str], name: &str) -> io::Result<Byte
     }
 
     // The content counts against the node's memory limit for bodies until it is sent.
-    let memory = HeldMemory::for_body(metadata.len()).map_err(io::Error::other)?;
+    let memory = HeldMemory::for_body(BodyOrigin::Own, metadata.len()).map_err(io::Error::other)?;
     let mut content = Vec::with_capacity(metadata.len() as usize);
     file.take(metadata.len()).read_to_end(&mut content)?;
-    Ok(HeldResponse::hold(content.into(), Some(memory)))
+    Ok(HeldResponse::hold(content.into(), memory))
 }
 
 fn delete(root: &BindingRoot, directories: &[&str], name: &str) -> io::Result<()> {

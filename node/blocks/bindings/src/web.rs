@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use callboard_app::path::push_keeping_escapes;
-use callboard_base::held::{HeldMemory, HeldResponse};
+use callboard_base::held::{BodyOrigin, HeldMemory, HeldResponse};
 use callboard_http::body;
 use callboard_http::body::Body;
 use callboard_http::trace_context::{BAGGAGE, TRACEPARENT, TRACESTATE};
@@ -70,10 +70,12 @@ pub(crate) async fn call(
 
     // The response counts against the node's memory limit for bodies.
     let data = body
-        .counted(HeldMemory::for_unread_body())
+        .counted(HeldMemory::for_unread_body(BodyOrigin::Own))
         .collect(server.max_response_bytes)
         .await;
-    match data.and_then(|data| HeldResponse::try_hold(data).map_err(body::Error::from)) {
+    match data
+        .and_then(|data| HeldResponse::try_hold(BodyOrigin::Own, data).map_err(body::Error::from))
+    {
         Ok(data) => Ok(BindingResponse {
             data: Some(data),
             metadata,

@@ -3,7 +3,7 @@
 //! It checks that a call comes from this cluster and passes the app's access list. A refusal
 //! carries a header of its own, so that the calling node can tell it from a response of the app.
 
-use callboard_app::caller::CALLER_APP_ID;
+use callboard_app::caller::{CALLER_APP_ID, body_origin};
 use callboard_http::body::Body;
 use callboard_http::{internal_headers, tunnel};
 use callboard_network::peer::{INVOKE_PATH, InvocationHandler};
@@ -46,7 +46,8 @@ impl InvocationHandler for AppService {
         Box::pin(async move {
             let app = invoker.local_app();
             let (head, body) = request.into_parts();
-            let (body, _until_response) = Body::received(body, head.version, limit);
+            let origin = body_origin(&head.headers);
+            let (body, _until_response) = Body::received(body, head.version, limit, origin);
             let mut request = Request::from_parts(head, body);
 
             let is_admitted = invoker

@@ -10,6 +10,7 @@ use callboard_app::RouteAccess;
 use callboard_app::callback_paths::is_reserved;
 use callboard_app::header_filter::filter_request;
 use callboard_app::method::{InvokedMethod, RequestedMethod};
+use callboard_base::held::BodyOrigin;
 use callboard_base::shares::client_network;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER, text};
@@ -81,7 +82,12 @@ impl AppEndpoint {
             return text(StatusCode::FORBIDDEN, refusal.to_string()).map(ServedResponse::from);
         }
 
-        let (body, _until_response) = Body::received(body, head.version, self.max_body_bytes);
+        let (body, _until_response) = Body::received(
+            body,
+            head.version,
+            self.max_body_bytes,
+            BodyOrigin::External,
+        );
         let request = Request::from_parts(head, body);
         let response = self
             .call_app(request)

@@ -53,7 +53,7 @@ impl ReplayableBody {
             data: Vec::new(),
             trailers: None,
             limit,
-            memory: HeldMemory::for_unread_body(),
+            memory: HeldMemory::for_unread_body(body.origin()),
         };
         Self(Arc::new(Mutex::new(SharedStream {
             rest: body,

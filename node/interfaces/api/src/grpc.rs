@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_base::clock;
+use callboard_base::held::BodyOrigin;
 use callboard_handler::large_requests::begin_in_pool;
 use callboard_handler::span_tags::tag_headers;
 use callboard_handler::{HandlerFuture, UnaryCall, streams, unary};
@@ -146,7 +147,8 @@ impl GrpcApi {
                 let (head, body) = request.into_parts();
                 // No limit here, because the call may stream. Each message is checked when it is
                 // read.
-                let (body, until_response) = Body::received(body, head.version, u64::MAX);
+                let (body, until_response) =
+                    Body::received(body, head.version, u64::MAX, BodyOrigin::Own);
                 let request = Request::from_parts(head, body);
                 let response = self
                     .inner

@@ -11,7 +11,8 @@ use askama::Template;
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ConsoleEntry, ConsoleRole};
 use callboard_admin::requests::GetConsole;
-use callboard_http::body::Body;
+use callboard_base::held::{BodyOrigin, HeldMemory, SMALL_BODY};
+use callboard_http::body::{self, Body};
 use callboard_http::error::{json, no_content, text};
 use callboard_http::server::{RequestHandler, ResponseFuture, ServedResponse};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION};
@@ -26,7 +27,7 @@ use crate::view::{ConsolePage, markup};
 use crate::visit::{ACTION_TIMEOUT, ConsoleBackend, PageVisit, READ_TIMEOUT};
 use crate::{actions, downloads, words};
 
-/// The maximum size of a form's body.
+/// The maximum size of a form's body. Before a login it is [`SMALL_BODY`].
 const MAX_FORM_BYTES: u64 = 4 << 20;
 
 /// The headers of every response. The content security policy allows only the console's own files:
@@ -77,7 +78,7 @@ impl RequestHandler for ConsoleServer {
     fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
         Box::pin(async move {
             let (head, incoming) = request.into_parts();
-            let (body, _until_response) = Body::received(incoming, head.version, MAX_FORM_BYTES);
+            let body = Body::incoming(incoming, head.version, MAX_FORM_BYTES);
             self.respond(head, body).await.map(ServedResponse::from)
         })
     }
@@ -154,9 +155,24 @@ impl ConsoleServer {
         headers: &HeaderMap,
         body: Body,
     ) -> Response<Body> {
-        let body = match body.collect(MAX_FORM_BYTES).await {
+        let entry = visit.request(GetConsole::default()).await;
+        let entry =
+            entry.map_err(|refusal| text(refusal.status, words::sentence(&refusal.message)));
+        let (limit, origin) = match entry {
+            Ok(_) => (MAX_FORM_BYTES, BodyOrigin::Own),
+            Err(_) => (SMALL_BODY, BodyOrigin::External),
+        };
+
+        // The form counts until its action has ended.
+        let memory = HeldMemory::for_unread_body(origin);
+        let body = match body.counted(memory.clone()).collect(limit).await {
             Ok(body) => body,
-            Err(error) => return text(error.status(), error.to_string()),
+            Err(error) => {
+                return match entry {
+                    Err(refusal) if matches!(error, body::Error::TooLarge) => refusal,
+                    Ok(_) | Err(_) => text(error.status(), error.to_string()),
+                };
+            }
         };
         let Some(mut form) = std::str::from_utf8(&body).ok().and_then(FormValues::parse) else {
             return text(StatusCode::BAD_REQUEST, "the form is not valid");
@@ -177,9 +193,9 @@ impl ConsoleServer {
             };
         }
 
-        match visit.request(GetConsole::default()).await {
+        match entry {
             Ok(entry) => visit.entry = entry,
-            Err(refusal) => return text(refusal.status, words::sentence(&refusal.message)),
+            Err(refusal) => return refusal,
         }
 
         visit.timeout = ACTION_TIMEOUT;

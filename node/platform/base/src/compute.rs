@@ -9,7 +9,8 @@
 //!
 //! Work has a [`WorkBudget`]. Its memory counts against the node's limit for buffered bodies
 //! (`held`), and its budget ends when its caller is cancelled. It keeps its thread and its memory
-//! until it has really ended.
+//! until it has really ended. Work for external clients runs on the same threads, but uses their
+//! share of the memory: see [`Tasks::external_compute`](crate::tasks::Tasks::external_compute).
 
 pub mod child;
 pub mod evaluator;
@@ -27,7 +28,7 @@ use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::held::HeldMemory;
+use crate::held::{BodyOrigin, HeldMemory};
 use crate::simulated;
 
 /// The number of users that can have their whole share at the same time.
@@ -61,13 +62,17 @@ pub fn lower_priority() {
 }
 
 /// The pool of a node: [`Tasks::compute`](crate::tasks::Tasks::compute).
-#[derive(Debug)]
+///
+/// Clones share its threads.
+#[derive(Debug, Clone)]
 pub struct ComputePool {
     threads: Arc<Semaphore>,
     spare: Arc<Semaphore>,
-    users: Mutex<HashMap<String, ComputeShare>>,
+    users: Arc<Mutex<HashMap<String, ComputeShare>>>,
     /// The number of permits for each user.
     share: usize,
+    /// Whose share of the body memory the work uses.
+    origin: BodyOrigin,
 }
 
 /// The permits available to one user.
@@ -96,8 +101,18 @@ impl ComputePool {
         Self {
             threads: Arc::new(Semaphore::new(share * FULL_SHARES)),
             spare: Arc::new(Semaphore::new(SPARE_THREADS)),
-            users: Mutex::default(),
+            users: Arc::default(),
             share,
+            origin: BodyOrigin::Own,
+        }
+    }
+
+    /// Returns a handle of this pool for work that external clients cause.
+    #[must_use]
+    pub(crate) fn for_external(&self) -> Self {
+        Self {
+            origin: BodyOrigin::External,
+            ..self.clone()
         }
     }
 
@@ -131,7 +146,7 @@ impl ComputePool {
         let job = Arc::new(ComputeJob {
             location: Mutex::default(),
             is_cancelled: AtomicBool::new(false),
-            memory: HeldMemory::with_headroom(),
+            memory: HeldMemory::new(self.origin),
         });
         let mut work = start(WorkBudget::new(steps, Some(job.clone())));
         let _cancel_on_drop = CancelJobOnDrop(&job);
@@ -283,7 +298,7 @@ impl WorkHost for ComputeJob {
         let total = self.memory.bytes().saturating_add(bytes);
         // The input of the work is counted elsewhere. Leave capacity for it, or the client would
         // get a retryable error for work that can never fit.
-        if total > self.memory.limit_at(total) / 6 * 5 {
+        if total > self.memory.max_bytes() / 6 * 5 {
             return Err(OverBudget::TooLarge);
         }
 

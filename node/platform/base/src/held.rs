@@ -1,14 +1,21 @@
 //! Limits the memory of all bodies that the node buffers completely. Without a common limit, many
 //! requests that are each small enough could together use all memory of the machine.
 //!
-//! A body counts with its declared length (`Body::counted`), from its first bytes until
-//! the request has its response.
+//! A request body counts with the bytes that have arrived (`Body::counted`), until the request has
+//! its response. A declared length costs its sender nothing, so it reserves nothing.
+//!
+//! Each reservation has a [`BodyOrigin`]. Whatever external clients send or leave unread, the
+//! node's own work can use a quarter of the limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use callboard_util::work::OverBudget;
+
+/// The size up to which a request body is never refused, so that logins and heartbeats get through
+/// a flood. The limits on concurrent requests bound the memory of such bodies.
+pub const SMALL_BODY: u64 = 16 << 10;
 
 /// The default limit is the memory divided by this number, and at most [`MAX_DEFAULT_LIMIT`].
 const DEFAULT_LIMIT_DIVISOR: u64 = 4;
@@ -17,31 +24,28 @@ const MAX_DEFAULT_LIMIT: u64 = 1 << 30;
 /// Smaller responses do not count: the number of concurrent requests is limited, so they need
 /// little memory.
 const SMALL_RESPONSE: usize = 64 << 10;
-/// The size above which a body counts as large in [`HeldMemory::with_headroom`].
+/// A reservation above this size leaves a sixteenth of the limit to smaller ones.
 const LARGE_BODY: u64 = 1 << 20;
 
 /// The bodies of this process.
-static BODIES: BodyMemory = BodyMemory {
-    held: AtomicU64::new(0),
-    limit: AtomicU64::new(u64::MAX),
-};
+static BODIES: BodyMemory = BodyMemory::new(u64::MAX);
 
 /// The large heads of HTTP/2 requests. They have a limit of their own, because a client needs no
 /// token to send them.
-static HEADS: BodyMemory = BodyMemory {
-    held: AtomicU64::new(0),
-    limit: AtomicU64::new(64 << 20),
-};
+static HEADS: BodyMemory = BodyMemory::new(64 << 20);
 /// The number of bytes of each head that do not count.
 const SMALL_HEAD: usize = 16 << 10;
 /// The memory that a header needs besides its text, in a map that has just doubled its capacity.
 const FIELD_BYTES: usize = 144;
 
-/// A process-wide count of held bytes, with its limit.
-#[derive(Debug)]
-struct BodyMemory {
-    held: AtomicU64,
-    limit: AtomicU64,
+/// For whom the node holds a body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BodyOrigin {
+    /// The node's own work: the calls of apps, of operators and of other nodes.
+    Own,
+    /// A client of the ingress or of the registry, or a caller that has not logged in. Together
+    /// they get at most three quarters of the limit.
+    External,
 }
 
 /// One more body would take the bodies of this process above their [`set_limit`].
@@ -56,6 +60,11 @@ pub fn set_limit(bytes: u64) {
     BODIES.limit.store(bytes, Ordering::Relaxed);
 }
 
+/// Returns the limit of this process in bytes.
+pub fn limit() -> u64 {
+    BODIES.limit.load(Ordering::Relaxed)
+}
+
 /// Returns the default limit for a process that may use `memory` bytes.
 pub fn default_limit(memory: u64) -> u64 {
     (memory / DEFAULT_LIMIT_DIVISOR).min(MAX_DEFAULT_LIMIT)
@@ -65,42 +74,28 @@ pub fn default_limit(memory: u64) -> u64 {
 #[derive(Debug)]
 pub struct HeldMemory {
     pool: &'static BodyMemory,
+    origin: BodyOrigin,
     bytes: AtomicU64,
-    leaves_headroom: bool,
-}
-
-impl Default for HeldMemory {
-    fn default() -> Self {
-        Self::in_pool(&BODIES)
-    }
 }
 
 impl HeldMemory {
-    /// Creates an empty reservation for a body from which nothing has been read yet.
-    pub fn for_unread_body() -> Arc<Self> {
-        Arc::default()
+    /// Creates an empty reservation.
+    pub const fn new(origin: BodyOrigin) -> Self {
+        Self::in_pool(&BODIES, origin)
     }
 
-    /// Creates an empty reservation for an external body, or for a parsed tree, which a few input
-    /// bytes can make large.
-    ///
-    /// Such reservations leave a sixteenth of the limit to the calls of apps, and large ones leave
-    /// a quarter.
-    pub fn with_headroom() -> Self {
-        Self {
-            pool: &BODIES,
-            bytes: AtomicU64::new(0),
-            leaves_headroom: true,
-        }
+    /// Creates an empty reservation that a body and its reader share.
+    pub fn for_unread_body(origin: BodyOrigin) -> Arc<Self> {
+        Arc::new(Self::new(origin))
     }
 
-    /// Reserves memory for a body whose length is known.
+    /// Reserves memory for a body that the node already has.
     ///
     /// # Errors
     ///
-    /// All bodies together would be larger than the limit.
-    pub fn for_body(bytes: u64) -> Result<Self, BodyMemoryFull> {
-        let memory = Self::in_pool(&BODIES);
+    /// The bodies of this origin would need more memory than is left for them.
+    pub fn for_body(origin: BodyOrigin, bytes: u64) -> Result<Self, BodyMemoryFull> {
+        let memory = Self::new(origin);
         memory.grow_to(bytes)?;
         Ok(memory)
     }
@@ -108,50 +103,91 @@ impl HeldMemory {
     /// Reserves memory for the head of an HTTP/2 request. Returns `None` if the head needs more
     /// than 16 KiB and such heads would exceed 64 MiB together.
     pub fn for_head(fields: usize, bytes: usize) -> Option<Self> {
-        let memory = Self::in_pool(&HEADS);
+        // Heads have no shares, because the node does not know their senders yet.
+        let memory = Self::in_pool(&HEADS, BodyOrigin::Own);
         memory
             .grow_to((fields * FIELD_BYTES + bytes).saturating_sub(SMALL_HEAD) as u64)
             .ok()?;
         Some(memory)
     }
 
-    /// Reserves memory for a tree that is parsed from a body outside of the compute pool.
+    /// Reserves memory for a tree that is parsed from the body of an app, outside of the compute
+    /// pool.
     ///
     /// # Errors
     ///
-    /// [`OverBudget::TooLarge`] or [`OverBudget::NoMemory`].
+    /// [`OverBudget::TooLarge`] if it can never fit, and otherwise [`OverBudget::NoMemory`].
     pub fn for_tree(bytes: u64) -> Result<Self, OverBudget> {
-        Self::for_body(bytes).map_err(|_full| {
-            if bytes > Self::default().limit() {
-                OverBudget::TooLarge
-            } else {
-                OverBudget::NoMemory
-            }
-        })
+        let memory = Self::new(BodyOrigin::Own);
+        if bytes > memory.max_bytes() {
+            return Err(OverBudget::TooLarge);
+        }
+
+        memory
+            .grow_to(bytes)
+            .map_err(|_full| OverBudget::NoMemory)?;
+        Ok(memory)
     }
 
     /// Reserves memory for a response, or for a body that the node keeps after its request has
     /// ended. It counts even above the limit, so that new bodies are refused.
-    pub fn without_limit(bytes: u64) -> Self {
-        BODIES.held.fetch_add(bytes, Ordering::Relaxed);
+    pub fn without_limit(origin: BodyOrigin, bytes: u64) -> Self {
+        let memory = Self::new(origin);
+        memory.grow_without_limit(bytes);
+        memory
+    }
+
+    const fn in_pool(pool: &'static BodyMemory, origin: BodyOrigin) -> Self {
         Self {
-            pool: &BODIES,
-            bytes: AtomicU64::new(bytes),
-            leaves_headroom: false,
+            pool,
+            origin,
+            bytes: AtomicU64::new(0),
         }
     }
 
-    const fn in_pool(pool: &'static BodyMemory) -> Self {
-        Self {
-            pool,
-            bytes: AtomicU64::new(0),
-            leaves_headroom: false,
-        }
+    /// The origin whose share this reservation uses.
+    pub const fn origin(&self) -> BodyOrigin {
+        self.origin
     }
 
     /// The number of reserved bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Records that `bytes` of a body have arrived so far. Only the body's reader may call this.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`HeldMemory::for_body`]. The reader must then drop what it has, because the
+    /// reservation is released in the same step. Otherwise bodies that arrive together could all be
+    /// refused for each other's parts.
+    pub fn receive(&self, bytes: u64) -> Result<(), BodyMemoryFull> {
+        let reserved = self.bytes();
+        let additional = bytes.saturating_sub(reserved);
+        if bytes <= SMALL_BODY {
+            self.grow_without_limit(additional);
+            return Ok(());
+        }
+
+        let capacity = self.pool.capacity(self.origin, bytes);
+        let fits = |held: u64| held.saturating_add(additional) <= capacity;
+        let (Ok(held) | Err(held)) =
+            self.counter()
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| {
+                    Some(if fits(held) {
+                        held + additional
+                    } else {
+                        held - reserved
+                    })
+                });
+
+        if !fits(held) {
+            self.bytes.store(0, Ordering::Relaxed);
+            return Err(BodyMemoryFull);
+        }
+        self.bytes.fetch_add(additional, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Grows the reservation to `bytes`. Only the body's reader may call this.
@@ -173,24 +209,15 @@ impl HeldMemory {
         self.grow_to(bytes)
     }
 
-    /// The limit for all bodies, in bytes.
-    pub fn limit(&self) -> u64 {
-        self.pool.limit.load(Ordering::Relaxed)
-    }
-
-    /// How many bytes all bodies together may have when this one has grown to `bytes`.
-    pub(crate) fn limit_at(&self, bytes: u64) -> u64 {
+    /// The size that a large reservation of this origin can reach if there is no other.
+    pub(crate) fn max_bytes(&self) -> u64 {
         let limit = self.pool.limit.load(Ordering::Relaxed);
-        if !self.leaves_headroom {
-            return limit;
-        }
-        let headroom_divisor = if bytes > LARGE_BODY { 4 } else { 16 };
-        limit - limit / headroom_divisor
+        self.origin.share(limit) - headroom(limit)
     }
 
     pub(crate) fn shrink_by(&self, bytes: u64) {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        self.pool.held.fetch_sub(bytes, Ordering::Relaxed);
+        self.counter().fetch_sub(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn grow_by(&self, additional: u64) -> Result<(), BodyMemoryFull> {
@@ -198,23 +225,93 @@ impl HeldMemory {
             return Ok(());
         }
 
-        let limit = self.limit_at(self.bytes().saturating_add(additional));
-        let grown = |held: u64| held.checked_add(additional).filter(|held| *held <= limit);
-        self.pool
-            .held
+        let bytes = self.bytes().saturating_add(additional);
+        let capacity = self.pool.capacity(self.origin, bytes);
+        let grown = |held: u64| {
+            held.checked_add(additional)
+                .filter(|held| *held <= capacity)
+        };
+        self.counter()
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown)
             .map_err(|_held| BodyMemoryFull)?;
         self.bytes.fetch_add(additional, Ordering::Relaxed);
         Ok(())
     }
+
+    fn grow_without_limit(&self, additional: u64) {
+        self.counter().fetch_add(additional, Ordering::Relaxed);
+        self.bytes.fetch_add(additional, Ordering::Relaxed);
+    }
+
+    fn counter(&self) -> &AtomicU64 {
+        match self.origin {
+            BodyOrigin::Own => &self.pool.own,
+            BodyOrigin::External => &self.pool.external,
+        }
+    }
 }
 
 impl Drop for HeldMemory {
     fn drop(&mut self) {
-        self.pool
-            .held
-            .fetch_sub(*self.bytes.get_mut(), Ordering::Relaxed);
+        self.counter().fetch_sub(self.bytes(), Ordering::Relaxed);
     }
+}
+
+/// The held bytes of a process by origin, and their common limit.
+#[derive(Debug)]
+struct BodyMemory {
+    own: AtomicU64,
+    external: AtomicU64,
+    limit: AtomicU64,
+}
+
+impl BodyMemory {
+    const fn new(limit: u64) -> Self {
+        Self {
+            own: AtomicU64::new(0),
+            external: AtomicU64::new(0),
+            limit: AtomicU64::new(limit),
+        }
+    }
+
+    /// Returns how many bytes the reservations of `origin` may have together, if one of them grows
+    /// to `bytes`.
+    fn capacity(&self, origin: BodyOrigin, bytes: u64) -> u64 {
+        let limit = self.limit.load(Ordering::Relaxed);
+        let taken_by_others = match origin {
+            // Small bodies and responses may take the external clients beyond their share. That
+            // must not shrink the node's own.
+            BodyOrigin::Own => {
+                let external = self.external.load(Ordering::Relaxed);
+                external.min(BodyOrigin::External.share(limit))
+            }
+            BodyOrigin::External => self.own.load(Ordering::Relaxed),
+        };
+
+        let capacity = origin
+            .share(limit)
+            .min(limit.saturating_sub(taken_by_others));
+        if bytes > LARGE_BODY {
+            capacity.saturating_sub(headroom(limit))
+        } else {
+            capacity
+        }
+    }
+}
+
+impl BodyOrigin {
+    /// Returns the most that this origin gets of `limit`.
+    const fn share(self, limit: u64) -> u64 {
+        match self {
+            Self::Own => limit,
+            Self::External => limit - limit / 4,
+        }
+    }
+}
+
+/// Returns the part of `limit` that large reservations leave to smaller ones.
+const fn headroom(limit: u64) -> u64 {
+    limit / 16
 }
 
 /// A response that counts until nothing needs its bytes any more.
@@ -224,17 +321,31 @@ pub struct HeldResponse {
 }
 
 impl HeldResponse {
-    /// Wraps `bytes` so that they count until they are dropped. `memory` is the result of
-    /// [`reserve_declared`](Self::reserve_declared).
-    pub fn hold(bytes: Bytes, memory: Option<HeldMemory>) -> Bytes {
+    /// Wraps `bytes` so that they count until they are dropped, even above the limit. `memory` may
+    /// already cover them: see [`reserve_declared`](Self::reserve_declared).
+    pub fn hold(bytes: Bytes, memory: HeldMemory) -> Bytes {
         if bytes.len() < SMALL_RESPONSE {
             return bytes;
         }
-        let memory = memory.unwrap_or_else(|| HeldMemory::without_limit(bytes.len() as u64));
+
+        memory.grow_without_limit((bytes.len() as u64).saturating_sub(memory.bytes()));
         Bytes::from_owner(Self {
             bytes,
             _memory: memory,
         })
+    }
+
+    /// Counts a response to an external client like [`hold`](Self::hold).
+    ///
+    /// A large one is copied, because the original may count as the node's own work, as the
+    /// response of an actor does. A client that reads slowly must not keep that reservation.
+    pub fn hold_for_external(bytes: Bytes) -> Bytes {
+        if bytes.len() < SMALL_RESPONSE {
+            return bytes;
+        }
+
+        let memory = HeldMemory::new(BodyOrigin::External);
+        Self::hold(Bytes::copy_from_slice(&bytes), memory)
     }
 
     /// Counts the bytes like [`hold`](Self::hold), for a response that the node can still refuse.
@@ -242,20 +353,24 @@ impl HeldResponse {
     /// # Errors
     ///
     /// The same as for [`HeldMemory::for_body`].
-    pub fn try_hold(bytes: Bytes) -> Result<Bytes, BodyMemoryFull> {
+    pub fn try_hold(origin: BodyOrigin, bytes: Bytes) -> Result<Bytes, BodyMemoryFull> {
         if bytes.len() < SMALL_RESPONSE {
             return Ok(bytes);
         }
-        let memory = HeldMemory::for_body(bytes.len() as u64)?;
-        Ok(Self::hold(bytes, Some(memory)))
+
+        let memory = HeldMemory::for_body(origin, bytes.len() as u64)?;
+        Ok(Self::hold(bytes, memory))
     }
 
-    /// Reserves memory for a response whose length is declared. Returns `None` if the length is
-    /// unknown or small.
-    pub fn reserve_declared(length: Option<u64>) -> Option<HeldMemory> {
-        length
-            .filter(|length| *length >= SMALL_RESPONSE as u64)
-            .map(HeldMemory::without_limit)
+    /// Reserves memory for the response of an app. The reservation is empty if the declared length
+    /// is unknown or small.
+    pub fn reserve_declared(length: Option<u64>) -> HeldMemory {
+        match length {
+            Some(length) if length >= SMALL_RESPONSE as u64 => {
+                HeldMemory::without_limit(BodyOrigin::Own, length)
+            }
+            Some(_) | None => HeldMemory::new(BodyOrigin::Own),
+        }
     }
 }
 
@@ -267,49 +382,85 @@ impl AsRef<[u8]> for HeldResponse {
 
 #[cfg(test)]
 mod tests {
+    use BodyOrigin::{External, Own};
+
     use super::*;
 
+    const MIB: u64 = 1 << 20;
+
+    fn pool(limit: u64) -> &'static BodyMemory {
+        Box::leak(Box::new(BodyMemory::new(limit)))
+    }
+
+    /// Reserves `bytes` as often as they fit.
+    fn fill(pool: &'static BodyMemory, origin: BodyOrigin, bytes: u64) -> Vec<HeldMemory> {
+        std::iter::repeat_with(|| HeldMemory::in_pool(pool, origin))
+            .take_while(|body| body.grow_to(bytes).is_ok())
+            .collect()
+    }
+
     #[test]
-    fn large_inputs_leave_room_for_small_ones_and_those_for_apps() {
-        static MEMORY: BodyMemory = BodyMemory {
-            held: AtomicU64::new(0),
-            limit: AtomicU64::new(16 << 20),
-        };
-        let fill = |mebibytes: u64, leaves_headroom: bool| -> Vec<HeldMemory> {
-            let bodies = std::iter::repeat_with(|| HeldMemory {
-                pool: &MEMORY,
-                bytes: AtomicU64::new(0),
-                leaves_headroom,
-            });
-            bodies
-                .take_while(|body| body.grow_to(mebibytes << 20).is_ok())
-                .collect()
-        };
-        let held = [fill(2, true), fill(1, true), fill(1, false)];
-        assert_eq!(held.map(|bodies| bodies.len()), [6, 3, 1]);
+    fn large_bodies_leave_memory_to_small_ones_and_external_clients_to_the_node() {
+        let pool = pool(32 * MIB);
+        let held = [
+            fill(pool, External, 2 * MIB),
+            fill(pool, External, MIB),
+            fill(pool, Own, 2 * MIB),
+            fill(pool, Own, MIB),
+        ];
+        assert_eq!(held.map(|bodies| bodies.len()), [11, 2, 3, 2]);
+    }
+
+    #[test]
+    fn unread_responses_of_external_clients_leave_the_node_its_share() {
+        let pool = pool(32 * MIB);
+        let responses = HeldMemory::in_pool(pool, External);
+        responses.grow_without_limit(100 * MIB);
+
+        assert_eq!(fill(pool, External, MIB).len(), 0);
+        assert_eq!(fill(pool, Own, MIB).len(), 8);
+    }
+
+    #[test]
+    fn the_node_may_use_all_memory_and_a_small_body_still_arrives() {
+        let pool = pool(32 * MIB);
+        let own = fill(pool, Own, MIB);
+        assert_eq!(own.len(), 32);
+
+        let login = HeldMemory::in_pool(pool, External);
+        assert_eq!(login.receive(SMALL_BODY), Ok(()));
+        assert_eq!(login.receive(SMALL_BODY + 1), Err(BodyMemoryFull));
+    }
+
+    #[test]
+    fn of_bodies_that_arrive_together_as_many_complete_as_fit() {
+        let pool = pool(10 * MIB);
+        let mut bodies: Vec<_> = (0..10).map(|_| HeldMemory::in_pool(pool, Own)).collect();
+        let mut refused = Vec::new();
+        for arrived in 1..=3 * 16 {
+            refused.extend(bodies.extract_if(.., |body| body.receive(arrived * MIB / 16).is_err()));
+        }
+        assert_eq!(bodies.len(), 3);
+
+        drop((bodies, refused));
+        assert_eq!(pool.own.load(Ordering::Relaxed), 0);
     }
 
     #[test]
     fn bodies_have_one_limit_together_and_count_until_they_are_dropped() {
-        static MEMORY: BodyMemory = BodyMemory {
-            held: AtomicU64::new(0),
-            limit: AtomicU64::new(100),
-        };
-        let (first, second, third) = (
-            HeldMemory::in_pool(&MEMORY),
-            HeldMemory::in_pool(&MEMORY),
-            HeldMemory::in_pool(&MEMORY),
-        );
+        let pool = pool(100);
+        let [first, second, third] = [(); 3].map(|()| HeldMemory::in_pool(pool, Own));
         first.grow_to(60).unwrap();
         assert!(second.grow_to(41).is_err());
         second.grow_to(20).unwrap();
         second.grow_to(40).unwrap();
         second.grow_to(30).unwrap();
         assert!(second.grow_to(41).is_err() && third.grow_to(1).is_err());
+
         drop(first);
         third.grow_to(60).unwrap();
         drop((second, third));
-        assert_eq!(MEMORY.held.load(Ordering::Relaxed), 0);
+        assert_eq!(pool.own.load(Ordering::Relaxed), 0);
         assert_eq!([400, u64::MAX].map(default_limit), [100, 1 << 30]);
     }
 }

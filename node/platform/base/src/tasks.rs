@@ -3,8 +3,8 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use parking_lot::Mutex;
@@ -41,6 +41,8 @@ struct TaskSet {
     services: Mutex<Vec<&'static str>>,
     problems: NodeProblems,
     compute: ComputePool,
+    /// A handle of `compute`.
+    external_compute: OnceLock<ComputePool>,
 }
 
 impl Tasks {
@@ -115,6 +117,14 @@ impl Tasks {
     /// The pool for work that would block a worker thread of the runtime.
     pub fn compute(&self) -> &ComputePool {
         &self.0.compute
+    }
+
+    /// The same pool, for work that the clients of the ingress or of the registry cause. Its memory
+    /// counts as [`BodyOrigin::External`](crate::held::BodyOrigin::External).
+    pub fn external_compute(&self) -> &ComputePool {
+        self.0
+            .external_compute
+            .get_or_init(|| self.0.compute.for_external())
     }
 
     /// Number of running tasks.

@@ -16,7 +16,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use callboard_base::held::{BodyMemoryFull, HeldMemory};
+use callboard_base::held::{BodyMemoryFull, BodyOrigin, HeldMemory};
 use http::{HeaderMap, StatusCode, Version};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::body::Incoming;
@@ -135,6 +135,13 @@ impl Body {
         self.memory.clone()
     }
 
+    /// The origin of the [`Body::counted`] memory. A body that is not counted is the node's own.
+    pub fn origin(&self) -> BodyOrigin {
+        self.memory
+            .as_ref()
+            .map_or(BodyOrigin::Own, |memory| memory.origin())
+    }
+
     /// Creates a body without data, whose length is known to be 0.
     pub const fn empty() -> Self {
         Self::from_kind(BodyKind::Empty)
@@ -172,8 +179,13 @@ impl Body {
     /// Wraps the body of a request like [`Body::incoming`], with [`Body::counted`] memory. The
     /// memory stays charged until the returned reservation is dropped, which should be when the
     /// request has its response.
-    pub fn received(incoming: Incoming, version: Version, limit: u64) -> (Self, Arc<HeldMemory>) {
-        let memory = HeldMemory::for_unread_body();
+    pub fn received(
+        incoming: Incoming,
+        version: Version,
+        limit: u64,
+        origin: BodyOrigin,
+    ) -> (Self, Arc<HeldMemory>) {
+        let memory = HeldMemory::for_unread_body(origin);
         let body = Self::incoming(incoming, version, limit).counted(memory.clone());
         (body, memory)
     }
@@ -298,14 +310,6 @@ impl Body {
         collected
     }
 
-    /// Records that the node holds this many bytes of the body.
-    fn charge_memory(&self, bytes: u64) -> Result<(), Error> {
-        if let Some(memory) = &self.memory {
-            memory.grow_to(bytes)?;
-        }
-        Ok(())
-    }
-
     async fn read_to_end(&mut self, limit: u64) -> Result<Bytes, Error> {
         if self.is_declared_too_large() || self.size_hint().lower() > limit {
             return Err(Error::TooLarge);
@@ -322,15 +326,15 @@ impl Body {
             return Ok(first);
         }
 
-        // Reserve memory for the rest at once. Otherwise, bodies that arrive together could each
-        // get a part of the memory, and none would complete.
-        self.charge_memory(first.len() as u64 + self.size_hint().lower())?;
         let Some(mut next) = self.next_chunk_paced(&mut pace).await? else {
             return Ok(first);
         };
 
-        let expected = self.size_hint().lower().min(limit).min(MAX_PREALLOCATION);
-        let mut whole = BytesMut::with_capacity(first.len() + next.len() + expected as usize);
+        // The declared length may be false, so the allocation depends on what has arrived.
+        let arrived = first.len() + next.len();
+        let declared_rest = usize::try_from(self.size_hint().lower()).unwrap_or(usize::MAX);
+        let expected_rest = declared_rest.min(arrived * PREALLOCATION_FACTOR);
+        let mut whole = BytesMut::with_capacity(arrived + expected_rest);
         whole.extend_from_slice(&first);
         loop {
             if (whole.len() + next.len()) as u64 > limit {
@@ -379,7 +383,9 @@ impl Body {
 
         if let Ok(Some(chunk)) = &chunk {
             pace.received += chunk.len() as u64;
-            self.charge_memory(pace.received)?;
+            if let Some(memory) = &self.memory {
+                memory.receive(pace.received)?;
+            }
         }
         chunk
     }
@@ -430,6 +436,14 @@ pub struct CollectPace {
 }
 
 impl CollectPace {
+    /// Creates the pace of a body of which `received` bytes have already been read.
+    pub(crate) fn after(received: u64) -> Self {
+        Self {
+            since: None,
+            received,
+        }
+    }
+
     /// Returns the deadline of the next chunk, and the error for missing it.
     fn deadline(&mut self) -> (Instant, Error) {
         let now = callboard_base::clock::runtime();
@@ -446,8 +460,8 @@ impl CollectPace {
     }
 }
 
-/// The most memory that is allocated in advance because of a declared length, which may be false.
-const MAX_PREALLOCATION: u64 = 1 << 20;
+/// How many bytes may be allocated in advance for each of the first bytes of a body.
+const PREALLOCATION_FACTOR: usize = 16;
 
 impl HttpBody for Body {
     type Data = Bytes;

@@ -126,7 +126,8 @@ impl InjectorWebhook {
         let response = match (head.method.as_str(), head.uri.path()) {
             ("GET", "/healthz") => error::no_content(),
             ("POST", "/inject") => {
-                let (body, _until_response) = Body::received(body, head.version, MAX_REVIEW_BYTES);
+                let (body, _until_response) =
+                    Body::received(body, head.version, MAX_REVIEW_BYTES, held::BodyOrigin::Own);
                 let bytes = body.collect(MAX_REVIEW_BYTES).await;
                 match bytes.map(|bytes| parse_json::<AdmissionReview>(&bytes)) {
                     Ok(Ok(review)) => error::json(review_pod(review.request, settings).to_string()),

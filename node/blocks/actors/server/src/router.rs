@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_actors_core::mailbox::TurnRefusal;
 use callboard_actors_core::router::{RetryDecision, RouteLimits, RoutedCall};
+use callboard_app::caller::body_origin;
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
 use callboard_base::tasks::Tasks;
@@ -647,8 +648,11 @@ impl ActorRouter {
             .map_err(wire::ActorError::malformed)?;
 
         // A turn may wait for long, so its body counts against this node's memory limit.
-        let is_turn = matches!(request, ActorRequest::Turn(_));
-        let memory = is_turn.then(|| HeldMemory::for_body(length)).transpose();
+        let memory = if let ActorRequest::Turn(turn) = &request {
+            HeldMemory::for_body(body_origin(&turn.call.headers), length).map(Some)
+        } else {
+            Ok(None)
+        };
         let _memory = memory.map_err(|_| {
             failure::encode(&OwnerError::Refused(TurnRefusal::TooManyWaiting), None)
         })?;

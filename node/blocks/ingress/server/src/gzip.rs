@@ -121,7 +121,7 @@ impl GzipChunkEncoder {
         } else {
             let budget_steps = 0;
             self.tasks
-                .compute()
+                .external_compute()
                 .run(&self.user, budget_steps, move |_| compress_chunk())
                 .await
         };

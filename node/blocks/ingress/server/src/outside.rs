@@ -24,7 +24,7 @@ use callboard_app::response;
 use callboard_app::response::AppResponse;
 use callboard_base::clock;
 use callboard_base::compute::ComputePool;
-use callboard_base::held::{HeldMemory, HeldResponse};
+use callboard_base::held::{BodyOrigin, HeldMemory, HeldResponse};
 use callboard_base::tasks::TaskKind;
 use callboard_http::body::Body;
 use callboard_http::client::http1::{ALWAYS_OPEN, SendError};
@@ -270,7 +270,7 @@ impl RequestOutside {
     }
 
     pub fn compute(&self) -> &ComputePool {
-        self.ingress.context.tasks.compute()
+        self.ingress.context.tasks.external_compute()
     }
 
     /// Returns the value of a map entry that no flow has written.
@@ -638,8 +638,8 @@ impl RequestOutside {
 
             let outside = self.without_bodies();
             // The request may end before this call, so the call's body is counted separately.
-            let memory =
-                HeldMemory::without_limit(call.message.bytes().map_or(0, Bytes::len) as u64);
+            let length = call.message.bytes().map_or(0, Bytes::len);
+            let memory = HeldMemory::without_limit(BodyOrigin::External, length as u64);
             self.ingress
                 .context
                 .tasks
@@ -711,7 +711,7 @@ impl RequestOutside {
             // Some receivers need the whole body in memory, so it is counted against the node's
             // limit.
             MessageContent::Streamed => {
-                let memory = Arc::new(HeldMemory::with_headroom());
+                let memory = HeldMemory::for_unread_body(BodyOrigin::External);
                 self.memory.lock().push(memory.clone());
                 self.request_body
                     .lock()
@@ -750,7 +750,7 @@ impl RequestOutside {
             MessageContent::Absent => Body::empty(),
             // A slow client keeps the body in memory after the flow has ended, so it is counted
             // until it is sent.
-            MessageContent::Whole(bytes) => Body::full(HeldResponse::hold(bytes, None)),
+            MessageContent::Whole(bytes) => Body::full(HeldResponse::hold_for_external(bytes)),
             MessageContent::Streamed => self.response_body.lock().take().unwrap_or_default(),
         });
 

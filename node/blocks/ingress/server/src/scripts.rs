@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use callboard_base::compute::lower_priority;
 use callboard_base::descriptors;
-use callboard_base::held::HeldMemory;
+use callboard_base::held;
 use callboard_base::shares::PermitShares;
 use callboard_ingress_script::ScriptFailure;
 use parking_lot::Mutex;
@@ -72,8 +72,7 @@ impl Default for ScriptPool {
     fn default() -> Self {
         // Scripts share a memory budget with HTTP bodies. Limit the processes so that small scripts
         // that wait for a slow server use at most half of it.
-        let by_memory =
-            usize::try_from(HeldMemory::default().limit() / 2 / FRESH_BYTES).unwrap_or(usize::MAX);
+        let by_memory = usize::try_from(held::limit() / 2 / FRESH_BYTES).unwrap_or(usize::MAX);
         let max_processes = descriptors::budget()
             .scripts
             .min(by_memory)

@@ -10,7 +10,7 @@ use callboard_util::work::{OverBudget, WorkBudget};
 use http::StatusCode;
 use http::header::ALLOW;
 
-use crate::accounts::access::authorize;
+use crate::accounts::access::{authorize, check_issued, extract_token};
 use crate::call::{Call, Route, RouteHandler, RunsAt};
 use crate::caller::CallerAccess;
 use crate::contract::derived_rows;
@@ -167,12 +167,33 @@ pub fn handle(
         .check()
         .map_err(|over| over_budget(request, over))?;
 
+    result.map_err(|failure| convert_failure(request, failure))
+}
+
+/// Checks that the client has logged in, by the head of its request alone. The node calls this
+/// before it reads a large body.
+///
+/// # Errors
+///
+/// The response that the request would get for its missing or invalid token.
+pub fn check_login(request: &RegistryRequest, settings: &RegistrySettings) -> Result<(), Failure> {
+    match nacos::NacosEndpoint::find(request) {
+        Some(endpoint) => endpoint
+            .check_login(request, settings)
+            .map_err(|refusal| Failure::Response(Box::new(endpoint.refusal(refusal)))),
+        None => check_issued(extract_token(request), request.now, settings)
+            .map_err(|error| convert_failure(request, error.into())),
+    }
+}
+
+/// Gives a failure the form of the request's API.
+fn convert_failure(request: &RegistryRequest, failure: Failure) -> Failure {
     if engines::has_path(request) {
-        result.map_err(engines::error::convert_failure)
+        engines::error::convert_failure(failure)
     } else if catalogue::has_path(request) {
-        result.map_err(|failure| catalogue::response::convert_failure(request, failure))
+        catalogue::response::convert_failure(request, failure)
     } else {
-        result
+        failure
     }
 }
 

@@ -83,7 +83,7 @@ pub mod v4;
 pub use call::{Call, RunsAt};
 pub use caller::CallerAccess;
 pub use catalogue::has_path as is_for_catalogue;
-pub use dispatch::{admit, complete, handle, over_budget, refusal, runs_at};
+pub use dispatch::{admit, check_login, complete, handle, over_budget, refusal, runs_at};
 pub use draft::{Draft, Transaction};
 pub use engines::ports as engine_ports;
 pub use error::ErrorCode;

@@ -271,7 +271,7 @@ impl ContractLearner {
             return contract;
         }
 
-        let fetched = fetch_contract(origin, self.context.tasks.compute(), deadline).await;
+        let fetched = fetch_contract(origin, self.context.tasks.external_compute(), deadline).await;
         let (contract, ttl) = fetched.unwrap_or((FetchedContract::default(), FAILURE_CACHE_TTL));
         self.insert_cached(key, contract.clone(), ttl);
         contract

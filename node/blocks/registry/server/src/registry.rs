@@ -19,7 +19,7 @@ use callboard_registry_core::v4::callable::{
 };
 use callboard_registry_core::v4::sidecar::RegisteredStatus;
 use callboard_registry_core::{
-    Draft, HandlerResponse, RegistryRequest, RegistrySettings, RowStore, Tenant,
+    Draft, HandlerResponse, RegistryRequest, RegistrySettings, RowStore, Tenant, check_login,
 };
 use futures_util::FutureExt;
 use http::{HeaderMap, Request, Response};
@@ -43,6 +43,7 @@ use crate::peers::RegistryPeerService;
 use crate::polls::LongPolls;
 use crate::presence::{InstanceKeeper, OwnInstance};
 use crate::readiness::Readiness;
+use crate::refusals::failure_response;
 use crate::requests::RequestRouter;
 use crate::rows::LocalRows;
 use crate::runner::HandlerRunner;
@@ -219,6 +220,13 @@ impl ServiceRegistry {
         let response = self.router.dispatch(request).await;
         self.names.on_response(&response);
         response
+    }
+
+    /// Returns the refusal of a request whose head shows no login, while accounts are on. Such a
+    /// client may send only a small body.
+    pub fn login_refusal(&self, request: &RegistryRequest) -> Option<HandlerResponse> {
+        let failure = check_login(request, &self.router.settings.get()).err()?;
+        Some(failure_response(request, failure))
     }
 
     /// The names that the app of this node may use.

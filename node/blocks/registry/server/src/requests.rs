@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::held::HeldResponse;
+use callboard_base::held::{BodyOrigin, HeldResponse};
 use callboard_registry_core::contract::ContractQuery;
 use callboard_registry_core::kie::track::is_tracked;
 use callboard_registry_core::kie::{is_for_values, reads_default_values};
@@ -63,6 +63,12 @@ impl RequestRouter {
             return unavailable(&request, reason);
         }
 
+        let origin = if request.is_internal {
+            BodyOrigin::Own
+        } else {
+            BodyOrigin::External
+        };
+
         // With open configuration, the read is marked as this node's own, which needs no account.
         // So it succeeds even if it runs on a leader that does not have this setting.
         if self.is_configuration_open && reads_default_values(&request) {
@@ -104,7 +110,7 @@ impl RequestRouter {
         if may_write {
             response
         } else {
-            reserve_memory(&request, response)
+            reserve_memory(&request, origin, response)
         }
     }
 
@@ -177,8 +183,12 @@ impl RequestRouter {
 ///
 /// The API has no paging, so lists can be very long. If the bodies of all calls would exceed the
 /// limit, the response is replaced by an error that names the limit.
-fn reserve_memory(request: &RegistryRequest, response: HandlerResponse) -> HandlerResponse {
-    match HeldResponse::try_hold(response.body) {
+fn reserve_memory(
+    request: &RegistryRequest,
+    origin: BodyOrigin,
+    response: HandlerResponse,
+) -> HandlerResponse {
+    match HeldResponse::try_hold(origin, response.body) {
         Ok(body) => HandlerResponse { body, ..response },
         Err(full) => unavailable(request, &full.to_string()),
     }

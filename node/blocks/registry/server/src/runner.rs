@@ -10,9 +10,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::blocking::spawn_blocking;
+use callboard_base::compute::ComputePool;
 use callboard_base::tasks::Tasks;
 use callboard_registry_core::accounts::ACCESS_TABLES;
 use callboard_registry_core::draft::{LargeRow, LargeRows};
+use callboard_registry_core::kie::reads_default_values;
 use callboard_registry_core::{
     Draft, Failure, Handled, LoginResult, RegistryRequest, RegistrySettings, RowStore, Transaction,
     complete, handle, over_budget,
@@ -75,21 +77,23 @@ impl HandlerRunner {
         let rows = self.rows.clone();
         let owned_request = request.clone();
         let user = compute_user(request);
-        let drafted = self.tasks.compute().drive(&user, REQUEST_STEPS, |budget| {
-            Box::pin(async move {
-                let budget = &budget;
-                rows.read_in_pool(budget, move |rows| {
-                    DraftedRequest::run_handler(
-                        &owned_request,
-                        &settings,
-                        rows,
-                        &read_large_row,
-                        budget,
-                    )
+        let drafted = self
+            .pool_for(request)
+            .drive(&user, REQUEST_STEPS, |budget| {
+                Box::pin(async move {
+                    let budget = &budget;
+                    rows.read_in_pool(budget, move |rows| {
+                        DraftedRequest::run_handler(
+                            &owned_request,
+                            &settings,
+                            rows,
+                            &read_large_row,
+                            budget,
+                        )
+                    })
+                    .await
                 })
-                .await
-            })
-        });
+            });
 
         Box::pin(drafted)
             .await
@@ -148,7 +152,7 @@ impl HandlerRunner {
         let user = compute_user(request);
         // The job drops `waiting` when it starts, so the timeout covers only its time in the queue.
         let (waiting, has_begun) = oneshot::channel::<()>();
-        let parsing = self.tasks.compute().run(&user, REQUEST_STEPS, |budget| {
+        let parsing = self.pool_for(request).run(&user, REQUEST_STEPS, |budget| {
             drop(waiting);
             let completed = drafted.completed(budget);
             budget.check().map(|()| completed)
@@ -160,6 +164,15 @@ impl HandlerRunner {
             Err(_elapsed) = tokio::time::timeout(PARSING_WAIT, has_begun) => Err(OverBudget::Busy),
         };
         completed.unwrap_or_else(|error| DraftedRequest::failed(over_budget(request, error)))
+    }
+
+    fn pool_for(&self, request: &RegistryRequest) -> &ComputePool {
+        if request.is_internal && !reads_default_values(request) {
+            self.tasks.compute()
+        } else {
+            // With open configuration, a client's read of the default values looks internal.
+            self.tasks.external_compute()
+        }
     }
 }
 

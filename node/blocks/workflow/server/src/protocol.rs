@@ -1,7 +1,7 @@
 //! The requests of a node to the owner of a workflow instance, and their responses.
 
 use bytes::Bytes;
-use callboard_base::held::HeldResponse;
+use callboard_base::held::{BodyOrigin, HeldResponse};
 use callboard_network::peer::{BodyCodec, PeerCallId, PeerRequest, UndecodableBody};
 use callboard_proto::taskhub::WorkflowState;
 use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
@@ -112,7 +112,7 @@ impl BodyCodec<InstanceCall> for InstanceBodies {
 
 impl BodyCodec<InstanceReply> for InstanceBodies {
     fn encode(reply: &InstanceReply) -> Bytes {
-        HeldResponse::try_hold(reply.encode_to_vec().into())
+        HeldResponse::try_hold(BodyOrigin::Own, reply.encode_to_vec().into())
             .unwrap_or_else(|_| busy().encode_to_vec().into())
     }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_base::held::HeldMemory;
+use callboard_base::held::{BodyOrigin, HeldMemory};
 use callboard_cluster_core::OperatorRole;
 use callboard_config::Config;
 use callboard_handler::RequestClass;
@@ -112,7 +112,7 @@ impl ApiMiddleware {
         } else {
             self.max_body
         };
-        let (body, memory) = Body::received(incoming, head.version, max_body);
+        let (body, memory) = Body::received(incoming, head.version, max_body, BodyOrigin::Own);
 
         let class = class(&routed);
         let slot = self.admission.admit(class);

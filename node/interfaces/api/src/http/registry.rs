@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_base::held::HeldResponse;
+use callboard_base::held::{BodyOrigin, HeldMemory, HeldResponse, SMALL_BODY};
 use callboard_base::shares::FairShares;
 use callboard_cluster_core::OperatorRole;
 use callboard_config::Config;
@@ -23,7 +23,7 @@ use callboard_http::grpc::{Code, GrpcStatus};
 use callboard_http::server::{OpenGuard, RequestHandler, ResponseFuture, ServedResponse};
 use callboard_http::sites::{CrossSiteLinks, SiteRules};
 use callboard_registry_core::engine_ports::EnginePort;
-use callboard_registry_core::{ErrorCode, RegistryRequest, refusal};
+use callboard_registry_core::{ErrorCode, HandlerResponse, RegistryRequest, refusal};
 use callboard_registry_server::{NacosConnection, RegistryAudience, ServiceRegistry};
 use http::header::UPGRADE;
 use http::{HeaderMap, Request, Response, StatusCode};
@@ -130,7 +130,8 @@ impl RegistryApi {
         let started = clock::monotonic();
         let slot = self.admit(request.headers());
         let (head, body) = request.into_parts();
-        let (body, _until_response) = Body::received(body, head.version, MAX_BODY);
+        let (body, _until_response) =
+            Body::received(body, head.version, MAX_BODY, BodyOrigin::External);
 
         let site_refusal = self
             .sites
@@ -191,7 +192,8 @@ impl NacosApi {
         let slot = api.admit(request.headers());
         let client = api.registry.client_key(api.client, request.headers());
         let (head, body) = request.into_parts();
-        let (body, _until_response) = Body::received(body, head.version, u64::MAX);
+        let (body, _until_response) =
+            Body::received(body, head.version, u64::MAX, BodyOrigin::External);
 
         let response = match slot {
             Some(_) => {
@@ -260,20 +262,15 @@ pub async fn handle(
         return response;
     }
 
-    let mut response = match body.collect(MAX_BODY).await {
+    let mut response = match read_body(registry, &registry_request, body).await {
         Ok(body) => {
             registry_request.body = body;
             registry.handle_request(registry_request).await
         }
-        Err(body::Error::NoMemory(full)) => {
-            refusal(&registry_request, ErrorCode::Unavailable, &full.to_string())
-        }
-        Err(error) => {
-            let detail = format!("the body cannot be read: {error}; it may have {MAX_BODY} bytes");
-            refusal(&registry_request, ErrorCode::InvalidParameters, &detail)
-        }
+        Err(refusal) => *refusal,
     };
 
+    let memory = HeldMemory::new(BodyOrigin::External);
     if takes_gzip && response.body.len() > MAX_INLINE_GZIP_BYTES {
         let mut headers = response.headers.clone();
         let body = response.body.clone();
@@ -282,11 +279,43 @@ pub async fn handle(
             callboard_base::blocking::spawn_blocking(move || (gzip(&mut headers, body), headers))
                 .await
         {
-            response.body = HeldResponse::hold(body, None);
+            response.body = HeldResponse::hold(body, memory);
             response.headers = headers;
         }
     } else if takes_gzip {
-        response.body = HeldResponse::hold(gzip(&mut response.headers, response.body), None);
+        response.body = HeldResponse::hold(gzip(&mut response.headers, response.body), memory);
     }
     response.into_response()
+}
+
+/// Reads the body of `request`. It may be large only if the client has logged in, or if the
+/// registry has no accounts.
+async fn read_body(
+    registry: &ServiceRegistry,
+    request: &RegistryRequest,
+    body: Body,
+) -> Result<Bytes, Box<HandlerResponse>> {
+    let login_refusal = match body.known_length() {
+        Some(length) if length <= SMALL_BODY => None,
+        Some(_) | None => registry.login_refusal(request),
+    };
+    let limit = if login_refusal.is_some() {
+        SMALL_BODY
+    } else {
+        MAX_BODY
+    };
+
+    body.collect(limit).await.map_err(|error| {
+        Box::new(match (error, login_refusal) {
+            (body::Error::TooLarge, Some(refusal)) => refusal,
+            (body::Error::NoMemory(full), _) => {
+                refusal(request, ErrorCode::Unavailable, &full.to_string())
+            }
+            (error, _) => {
+                let detail =
+                    format!("the body cannot be read: {error}; it may have {MAX_BODY} bytes");
+                refusal(request, ErrorCode::InvalidParameters, &detail)
+            }
+        })
+    })
 }

@@ -139,3 +139,36 @@ async fn a_full_body_over_the_limit_is_refused() {
         Err(Error::TooLarge)
     ));
 }
+
+/// A body that declares 4 MiB, and then stalls after two chunks of one byte.
+struct FalseLength(u8);
+
+impl HttpBody for FalseLength {
+    type Data = Bytes;
+    type Error = Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        self.0 += 1;
+        if self.0 > 2 {
+            return Poll::Pending;
+        }
+        Poll::Ready(Some(Ok(Frame::data(Bytes::from_static(b"a")))))
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(4 << 20)
+    }
+}
+
+#[tokio::test]
+async fn a_body_counts_with_the_bytes_that_have_arrived() {
+    let memory = HeldMemory::for_unread_body(BodyOrigin::External);
+    let body = Body::stream(FalseLength(0)).counted(memory.clone());
+
+    let mut collecting = std::pin::pin!(body.collect(4 << 20));
+    assert!(futures_util::poll!(&mut collecting).is_pending());
+    assert_eq!(memory.bytes(), 2);
+}

@@ -172,10 +172,10 @@ impl GrpcMessages {
     /// limit.
     pub fn new(body: Body, limit: u64) -> Self {
         Self {
+            memory: Some(HeldMemory::new(body.origin())),
             body,
             buffer: BytesMut::new(),
             limit,
-            memory: Some(HeldMemory::default()),
         }
     }
 
@@ -236,8 +236,66 @@ impl GrpcMessages {
 ///
 /// As [`GrpcMessages::next`]. [`Error::Truncated`] if there is no message, and
 /// [`Error::TrailingData`] if there are several.
-pub async fn read_unary(mut body: Body, limit: u64) -> Result<Bytes, Error> {
-    let mut result = read_single_message(&mut body, limit).await;
+pub async fn read_unary(body: Body, limit: u64) -> Result<Bytes, Error> {
+    read_unary_after(None, body, limit).await
+}
+
+/// The first bytes of a unary call, by which a server can decide whether to read the others.
+#[derive(Debug)]
+pub struct UnaryStart {
+    /// All that was read, with the prefix.
+    read: Bytes,
+    rest: Body,
+}
+
+impl UnaryStart {
+    /// Reads until the body ends, or until more than `length` bytes of its message have arrived.
+    ///
+    /// # Errors
+    ///
+    /// The body fails, or arrives too slowly.
+    pub async fn read(mut body: Body, length: u64) -> Result<Self, Error> {
+        let mut pace = CollectPace::default();
+        let mut read = BytesMut::new();
+        while read.len() as u64 <= PREFIX_LEN as u64 + length
+            && let Some(chunk) = body.next_chunk_paced(&mut pace).await?
+        {
+            read.extend_from_slice(&chunk);
+        }
+
+        Ok(Self {
+            read: read.freeze(),
+            rest: body,
+        })
+    }
+
+    /// The bytes of the message that have arrived.
+    pub fn bytes(&self) -> Bytes {
+        self.read.slice(PREFIX_LEN.min(self.read.len())..)
+    }
+
+    /// Reads the rest, and returns the message like [`read_unary`].
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`read_unary`].
+    pub async fn finish(self, limit: u64) -> Result<Bytes, Error> {
+        read_unary_after(Some(self.read), self.rest, limit).await
+    }
+
+    /// Drops the message. See [`Body::discard`].
+    pub async fn discard(mut self) {
+        self.rest.discard().await;
+    }
+}
+
+/// Reads a unary call. `start` has the bytes that were already taken from `body`.
+async fn read_unary_after(
+    start: Option<Bytes>,
+    mut body: Body,
+    limit: u64,
+) -> Result<Bytes, Error> {
+    let mut result = read_single_message(start, &mut body, limit).await;
     if let Err(Error::TooLarge { beginning, .. }) = &mut result {
         let _elapsed =
             tokio::time::timeout(BEGINNING_TIMEOUT, read_beginning(&mut body, beginning)).await;
@@ -283,12 +341,19 @@ async fn read_beginning(body: &mut Body, beginning: &mut Vec<u8>) {
 }
 
 /// Reads one message and checks that the body ends after it.
-async fn read_single_message(body: &mut Body, limit: u64) -> Result<Bytes, Error> {
-    let mut pace = CollectPace::default();
-    let first = body
-        .next_chunk_paced(&mut pace)
-        .await?
-        .ok_or(Error::Truncated)?;
+async fn read_single_message(
+    start: Option<Bytes>,
+    body: &mut Body,
+    limit: u64,
+) -> Result<Bytes, Error> {
+    let mut pace = CollectPace::after(start.as_ref().map_or(0, Bytes::len) as u64);
+    let first = match start {
+        Some(start) => start,
+        None => body
+            .next_chunk_paced(&mut pace)
+            .await?
+            .ok_or(Error::Truncated)?,
+    };
 
     // Usually the message is in one chunk and need not be copied.
     let message = match parse_prefix(&first, limit)? {
@@ -408,6 +473,18 @@ mod tests {
                 .await
                 .unwrap();
             assert_eq!(read, pair("value"), "{size}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_start_of_a_message_can_be_read_before_its_rest() {
+        let sent = encode(&pair("a long value"));
+        let message = sent.slice(PREFIX_LEN..);
+        for (length, arrived) in [(3, 4), (100, message.len())] {
+            let body = in_pieces(sent.clone(), 1).await;
+            let start = UnaryStart::read(body, length).await.unwrap();
+            assert_eq!(start.bytes(), message[..arrived]);
+            assert_eq!(start.finish(100).await.unwrap(), message);
         }
     }
 

@@ -20,6 +20,7 @@ use callboard_actors_core::mailbox::{
 };
 use callboard_app::Error as AppError;
 use callboard_app::call::AppCall;
+use callboard_app::caller::body_origin;
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
 use callboard_base::problems::Problem;
@@ -641,7 +642,8 @@ struct WaitingCaller<'a> {
 impl Drop for WaitingCaller<'_> {
     fn drop(&mut self) {
         if let Some(turn) = self.unfinished_turn {
-            let memory = HeldMemory::without_limit(turn.call.body.len() as u64);
+            let origin = body_origin(&turn.call.headers);
+            let memory = HeldMemory::without_limit(origin, turn.call.body.len() as u64);
             let _ = turn.abandoned_body.0.set(memory);
         }
     }

@@ -24,7 +24,7 @@ use callboard_actors_core::handlers::WriteOrigin;
 use callboard_actors_core::mailbox::{RequestKind, TurnRefusal, TurnStart};
 use callboard_actors_core::output_gate::{GateBatch, GateRefusal, HeldWrite};
 use callboard_base::clock;
-use callboard_base::held::HeldMemory;
+use callboard_base::held::{BodyOrigin, HeldMemory};
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_machine::limits::{MAX_COMMAND_BYTES, MAX_OPS};
 use callboard_machine::partition::topic::TopicOp;
@@ -406,9 +406,10 @@ impl TurnCommits {
             }
 
             let row = gate.row_for(&op).ok_or_else(not_from_app)?;
-            let memory = HeldMemory::for_body((bytes + OP_OVERHEAD) as u64).map_err(|full| {
-                Error::TooLarge(format!("cannot hold the write until its commit: {full}"))
-            })?;
+            let memory = HeldMemory::for_body(BodyOrigin::Own, (bytes + OP_OVERHEAD) as u64)
+                .map_err(|full| {
+                    Error::TooLarge(format!("cannot hold the write until its commit: {full}"))
+                })?;
             batch.put(
                 row,
                 HeldOp {
@@ -543,7 +544,7 @@ impl TurnCommits {
 
 /// Wraps an operation that the owner adds to a turn.
 fn owner_op(op: ActorOp, bytes: usize, intent: Option<Arc<HeldIntent>>) -> HeldOp {
-    let memory = HeldMemory::without_limit((bytes + OP_OVERHEAD) as u64);
+    let memory = HeldMemory::without_limit(BodyOrigin::Own, (bytes + OP_OVERHEAD) as u64);
     HeldOp {
         op,
         now: clock::wall(),

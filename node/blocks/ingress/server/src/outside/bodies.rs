@@ -1,10 +1,8 @@
 //! Reads the bodies that the flows of API proxies need in memory, and decompresses them. They count
 //! against the node's memory limit for bodies until their flow has ended.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use callboard_base::held::HeldMemory;
+use callboard_base::held::{BodyOrigin, HeldMemory};
 use callboard_http::body::Body;
 use callboard_http::compression::DecodeError;
 use callboard_http::{body, compression};
@@ -111,10 +109,10 @@ impl RequestOutside {
         headers: &mut HeaderMap,
         limit: u64,
     ) -> Result<Bytes, FlowBodyError> {
-        let memory = Arc::new(HeldMemory::with_headroom());
+        let memory = HeldMemory::for_unread_body(BodyOrigin::External);
         let whole = body.counted(memory.clone()).collect(limit).await?;
         memory
-            .grow_to(whole.len() as u64)
+            .receive(whole.len() as u64)
             .map_err(body::Error::from)?;
         self.memory.lock().push(memory);
 

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_base::held::HeldMemory;
+use callboard_base::held::{BodyOrigin, HeldMemory};
 use callboard_base::tasks::Tasks;
 use callboard_ingress_core::message::HttpMessage;
 use callboard_ingress_core::outside::scripts::{ScriptOutside, ScriptStep};
@@ -50,7 +50,7 @@ impl ScriptOutside for RequestOutside {
 
         // Accounts for the memory that the script writes into the flow. The headroom leaves part of
         // the budget to the calls of apps.
-        let written = Arc::new(HeldMemory::with_headroom());
+        let written = HeldMemory::for_unread_body(BodyOrigin::External);
         self.memory.lock().push(written.clone());
         let client_left = CancellationToken::new();
         let _cancel_on_drop = client_left.clone().drop_guard();

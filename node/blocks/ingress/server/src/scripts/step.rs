@@ -13,7 +13,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::compute::ComputePermit;
 use callboard_base::compute::child::CHECK_INTERVAL;
-use callboard_base::held::HeldMemory;
+use callboard_base::held::{BodyOrigin, HeldMemory};
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_ingress_core::message::HttpMessage;
 use callboard_ingress_core::outside::scripts::{ScriptRunner, ScriptWork};
@@ -86,7 +86,7 @@ impl RequestRealm {
         let (sender, responses) = mpsc::channel(MAX_CALLS as usize);
         Rc::new(Self {
             process,
-            memory: HeldMemory::with_headroom(),
+            memory: HeldMemory::new(BodyOrigin::External),
             cpu: RefCell::default(),
             outside,
             runtime,

@@ -18,7 +18,7 @@ use crate::error::{ErrorCode, RegistryError};
 use crate::keys::RegistryTable;
 use crate::request::RegistryRequest;
 use crate::response::Failure;
-use crate::settings::AccountSettings;
+use crate::settings::{AccountSettings, RegistrySettings};
 
 /// The tables that decide what a token allows, or the dedicated port of an engine (a tenant space,
 /// see `engines`).
@@ -97,6 +97,21 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
     }
 
     Ok(access)
+}
+
+/// Checks that this cluster has issued `token`, if accounts are on.
+///
+/// It reads no rows, so it also accepts a revoked token. That is enough to decide whether the node
+/// reads a large body, and a node that is behind refuses no new account.
+pub(crate) fn check_issued(
+    token: Result<&str, RegistryError>,
+    now: i64,
+    settings: &RegistrySettings,
+) -> Result<(), RegistryError> {
+    match &settings.accounts {
+        Some(accounts) => accounts.tokens.check(token?, now).map(drop),
+        None => Ok(()),
+    }
 }
 
 /// Refuses the call unless `grant` covers all `services`.
@@ -227,7 +242,7 @@ fn bare_token(request: &RegistryRequest) -> Option<&str> {
         .or_else(|| request.header("x-acs-bearer-token"))
 }
 
-fn extract_token(request: &RegistryRequest) -> Result<&str, RegistryError> {
+pub(crate) fn extract_token(request: &RegistryRequest) -> Result<&str, RegistryError> {
     if let Some(token) = bare_token(request) {
         return Ok(token);
     }

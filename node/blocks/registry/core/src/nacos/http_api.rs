@@ -24,6 +24,7 @@ use crate::error::RegistryError;
 use crate::names::through_sidecar;
 use crate::request::{RegistryRequest, Verb};
 use crate::response::HandlerResponse;
+use crate::settings::RegistrySettings;
 use crate::v4::validate;
 
 /// Ends a configuration in the list of a listener.
@@ -104,6 +105,25 @@ impl NacosEndpoint {
         })
     }
 
+    /// Checks the token in the head of a request. Publications and listeners pass without one,
+    /// because the clients of Nacos 1 put it anywhere into these forms.
+    pub(crate) fn check_login(
+        self,
+        request: &RegistryRequest,
+        settings: &RegistrySettings,
+    ) -> Result<(), NacosRefusal> {
+        if let NacosResource::Config(Verb::Post) | NacosResource::Listener = self.resource {
+            return Ok(());
+        }
+
+        let parameters = NacosParameters::read(request)?;
+        let login = NacosLogin {
+            token: find_token(&parameters, request).and_then(|token| token.parse().ok()),
+            received_at: request.now,
+        };
+        login.check(settings)
+    }
+
     /// Parses a request to this endpoint.
     ///
     /// # Errors
@@ -136,9 +156,7 @@ impl NacosEndpoint {
             | NacosResource::Service(_) => parameters.service_name()?,
         };
 
-        let token = parameters
-            .get("accessToken")
-            .or_else(|| request.header("authorization")?.strip_prefix("Bearer "));
+        let token = find_token(&parameters, request);
         Ok(NacosHttpCall {
             endpoint: self,
             operation,
@@ -352,6 +370,15 @@ fn listened_configs(parameters: &NacosParameters) -> Result<Vec<ListenedConfig>,
         })
     });
     configs.collect::<Option<_>>().ok_or_else(invalid_listener)
+}
+
+fn find_token<'a>(
+    parameters: &'a NacosParameters,
+    request: &'a RegistryRequest,
+) -> Option<&'a str> {
+    parameters
+        .get("accessToken")
+        .or_else(|| request.header("authorization")?.strip_prefix("Bearer "))
 }
 
 fn invalid_listener() -> RegistryError {

@@ -12,11 +12,13 @@ use serde_json::{Value, json};
 
 use super::configs::ListenedConfig;
 use super::name::NacosName;
-use super::operation::NacosOperation;
+use super::operation::{NacosLogin, NacosOperation};
 use super::subjects::NacosInterest;
-use crate::error::RegistryError;
+use crate::accounts::access::check_issued;
+use crate::error::{ErrorCode, RegistryError};
 use crate::request::Verb;
 use crate::response::HandlerResponse;
+use crate::settings::RegistrySettings;
 use crate::v4::validate;
 use crate::{document, json};
 
@@ -397,6 +399,20 @@ impl From<HandlerResponse> for NacosRefusal {
 impl From<RegistryError> for NacosRefusal {
     fn from(error: RegistryError) -> Self {
         error.into_response().into()
+    }
+}
+
+impl NacosLogin {
+    /// Checks that this cluster has issued the token, if accounts are on. The node calls this
+    /// before it reads a large message.
+    ///
+    /// # Errors
+    ///
+    /// The token is missing, forged or expired.
+    pub fn check(&self, settings: &RegistrySettings) -> Result<(), NacosRefusal> {
+        let token = self.token.as_ref().and_then(|token| token.to_str().ok());
+        let token = token.ok_or_else(|| RegistryError::new(ErrorCode::NoAuthorization, ""));
+        Ok(check_issued(token, self.received_at, settings)?)
     }
 }
 

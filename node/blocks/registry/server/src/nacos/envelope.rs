@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use callboard_base::held::HeldResponse;
+use callboard_base::clock;
+use callboard_base::held::{BodyOrigin, HeldResponse};
 use callboard_http::grpc::{Code, GrpcStatus, frame};
 use callboard_proto::Any;
-use callboard_registry_core::nacos::NacosMessage;
-use http::HeaderValue;
+use callboard_registry_core::nacos::{NacosLogin, NacosMessage};
 use prost::{Message, Name};
 
 /// The maximum size of a message's kind and headers, in bytes.
@@ -39,12 +39,30 @@ impl Name for NacosEnvelope {
 }
 
 impl NacosEnvelope {
-    /// Decodes the message and the token of its sender.
+    /// Takes the metadata from the first bytes of an encoded envelope, and leaves the body empty.
+    ///
+    /// The protobuf libraries write fields in the order of their numbers, so the metadata comes
+    /// first. If it does not, or is incomplete, it is empty, too.
+    pub(super) fn from_start(start: Bytes) -> Self {
+        /// Field number 2, length-delimited.
+        const METADATA_KEY: u8 = (2 << 3) | 2;
+
+        let metadata = start.strip_prefix(&[METADATA_KEY]).and_then(|mut rest| {
+            let length = prost::decode_length_delimiter(&mut rest).ok()?;
+            Some(start.slice_ref(rest.get(..length)?))
+        });
+        Self {
+            metadata: metadata.unwrap_or_default(),
+            body: None,
+        }
+    }
+
+    /// Decodes the message and the login of its sender.
     ///
     /// # Errors
     ///
     /// The metadata is too large or malformed.
-    pub fn open(self) -> Result<(NacosMessage, Option<HeaderValue>), GrpcStatus> {
+    pub fn open(self) -> Result<(NacosMessage, NacosLogin), GrpcStatus> {
         if self.metadata.len() > MAX_METADATA_BYTES {
             return Err(GrpcStatus::new(
                 Code::ResourceExhausted,
@@ -58,10 +76,11 @@ impl NacosEnvelope {
             .iter()
             .find(|(name, _)| name.eq_ignore_ascii_case("accessToken"));
         let body = self.body.unwrap_or_default().value.into();
-        Ok((
-            NacosMessage { kind, body },
-            token.and_then(|(_, token)| token.parse().ok()),
-        ))
+        let login = NacosLogin {
+            token: token.and_then(|(_, token)| token.parse().ok()),
+            received_at: clock::wall().as_secs(),
+        };
+        Ok((NacosMessage { kind, body }, login))
     }
 
     /// Encodes a message as a gRPC frame. It counts against the memory limit until it is sent.
@@ -77,7 +96,10 @@ impl NacosEnvelope {
             value: message.body.into(),
         });
 
-        HeldResponse::try_hold(frame::encode(&Self { metadata, body }))
-            .map_err(|full| GrpcStatus::new(Code::ResourceExhausted, full.to_string()))
+        HeldResponse::try_hold(
+            BodyOrigin::External,
+            frame::encode(&Self { metadata, body }),
+        )
+        .map_err(|full| GrpcStatus::new(Code::ResourceExhausted, full.to_string()))
     }
 }

@@ -7,20 +7,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_base::clock;
+use callboard_base::held::SMALL_BODY;
 use callboard_base::tasks::TaskKind;
 use callboard_http::body::Body;
 use callboard_http::error::text;
-use callboard_http::grpc::frame::{self, GrpcMessages};
+use callboard_http::grpc::frame::{self, GrpcMessages, UnaryStart};
 use callboard_http::grpc::headers::is_grpc;
 use callboard_http::grpc::status::GRPC_CONTENT_TYPE;
 use callboard_http::grpc::{Code, GrpcStatus};
-use callboard_registry_core::nacos::{NacosLogin, NacosMessage, NacosRequest};
+use callboard_registry_core::nacos::{NacosMessage, NacosRequest};
 use futures_util::{StreamExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{Request, Response, StatusCode};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
+use prost::Message;
 use tokio::sync::mpsc;
 
 use super::calls::NacosConnection;
@@ -69,7 +70,18 @@ impl NacosConnection {
     }
 
     async fn handle_unary(&self, body: Body) -> Result<Body, GrpcStatus> {
-        let request = frame::read_unary(body, MAX_REQUEST).await;
+        let start = UnaryStart::read(body, SMALL_BODY).await?;
+
+        // Only a client that has logged in may send a large message. Its token is at the start.
+        if start.bytes().len() as u64 > SMALL_BODY {
+            let (message, login) = NacosEnvelope::from_start(start.bytes()).open()?;
+            if let Err(refusal) = login.check(&self.sessions.parts.router.settings.get()) {
+                start.discard().await;
+                return unary_response(message.response(Err(refusal)));
+            }
+        }
+
+        let request = start.finish(MAX_REQUEST).await;
         if let Err(frame::Error::TooLarge { .. }) = request {
             return Err(GrpcStatus::new(
                 Code::ResourceExhausted,
@@ -77,18 +89,11 @@ impl NacosConnection {
             ));
         }
 
-        let (envelope, _memory) = frame::decode::<NacosEnvelope>(request?)?;
-        let (message, token) = envelope.open()?;
-
-        let login = NacosLogin {
-            token,
-            received_at: clock::wall().as_secs(),
-        };
+        // An envelope has no repeated field, so it needs no memory beyond its bytes.
+        let envelope = NacosEnvelope::decode(request?).map_err(frame::Error::from)?;
+        let (message, login) = envelope.open()?;
         let result = self.handle_message(&message, &login).await;
-        Ok(Body::with_trailers(
-            NacosEnvelope::frame(message.response(result))?,
-            GrpcStatus::new(Code::Ok, "").into_trailers(),
-        ))
+        unary_response(message.response(result))
     }
 
     /// Opens a session, which replaces the connection's previous one, and returns its stream of
@@ -174,7 +179,7 @@ impl NacosConnection {
     }
 
     async fn read_first_request(&self, messages: &mut GrpcMessages) -> Option<NacosRequest> {
-        let pool = self.sessions.parts.context.tasks.compute();
+        let pool = self.sessions.parts.context.tasks.external_compute();
         let (message, _) = messages
             .next::<NacosEnvelope>(pool, COMPUTE_USER)
             .await
@@ -183,4 +188,11 @@ impl NacosConnection {
             .ok()?;
         self.parse(&message).await.ok()
     }
+}
+
+fn unary_response(message: NacosMessage) -> Result<Body, GrpcStatus> {
+    Ok(Body::with_trailers(
+        NacosEnvelope::frame(message)?,
+        GrpcStatus::new(Code::Ok, "").into_trailers(),
+    ))
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use callboard_base::clock;
-use callboard_base::held::HeldResponse;
+use callboard_base::held::{BodyOrigin, HeldResponse};
 use callboard_registry_core::nacos::{NacosEndpoint, NacosHttpCall, NacosLoginCache, NacosRefusal};
 use callboard_registry_core::{HandlerResponse, RegistryRequest, Verb};
 use http::StatusCode;
@@ -137,7 +137,7 @@ impl NacosHttpApi {
         let is_read = request.verb == Some(Verb::Get);
         let mut response = call.response(self.parts.execute(request).await?, clock::wall());
         if is_read {
-            response.body = HeldResponse::try_hold(response.body)
+            response.body = HeldResponse::try_hold(BodyOrigin::External, response.body)
                 .map_err(|full| NacosRefusal::over_limit(full.to_string()))?;
         }
         Ok(response)

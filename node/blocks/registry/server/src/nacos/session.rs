@@ -53,7 +53,7 @@ impl SessionParts {
         }
 
         let request = request.clone();
-        let pool = self.context.tasks.compute();
+        let pool = self.context.tasks.external_compute();
         pool.run(COMPUTE_USER, REQUEST_STEPS, move |budget| {
             read(&request, budget)
         })

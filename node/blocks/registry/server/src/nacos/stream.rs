@@ -62,7 +62,7 @@ impl SessionStream<'_> {
     /// They only acknowledge pushes. The node never resends a push, because a stream that loses one
     /// has ended.
     async fn read_all(&self, mut messages: GrpcMessages) {
-        let pool = self.session.parts.context.tasks.compute();
+        let pool = self.session.parts.context.tasks.external_compute();
         while let Ok(Some(_)) = messages.next::<NacosEnvelope>(pool, COMPUTE_USER).await {
             self.session.idle_checks.store(0, Ordering::Relaxed);
             tokio::task::consume_budget().await;

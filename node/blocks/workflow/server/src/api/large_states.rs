@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_base::held::HeldResponse;
+use callboard_base::held::{BodyOrigin, HeldResponse};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc::frame;
 use callboard_proto::taskhub::{GetInstanceResponse, WorkflowState};
@@ -66,6 +66,6 @@ impl Workflows {
             exists: state.is_some(),
             workflow_state: state,
         });
-        HeldResponse::try_hold(framed).map_err(ApiError::no_memory)
+        HeldResponse::try_hold(BodyOrigin::Own, framed).map_err(ApiError::no_memory)
     }
 }
