@@ -8,6 +8,7 @@ use callboard_tests::slots::Slot;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use futures_util::future::join_all;
 use serde_json::json;
+use tokio::task::JoinSet;
 
 use crate::recorded::{ROOT_PASSWORD, with_accounts};
 
@@ -103,4 +104,29 @@ async fn wrong_passwords_lock_out_only_the_client_behind_the_proxy_that_sent_the
     }
     assert_ne!(login(&node, "10.0.0.1", ROOT_PASSWORD).await, 200);
     assert_eq!(login(&node, "10.0.0.2", ROOT_PASSWORD).await, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flood_of_invented_names_fails_no_login_of_another_client() {
+    /// More than the node can hash while a login waits.
+    const FLOOD: usize = 2_000;
+    let node = with_accounts(Setup::new("registry"))
+        .arg("--registry-proxies=1")
+        .ready()
+        .await;
+
+    let mut flood: JoinSet<_> = (0..FLOOD)
+        .map(|number| {
+            node.post("/v4/token")
+                .json(&json!({"name": format!("user-{number}"), "password": "Wrong_pwd_1"}))
+                .header("x-forwarded-for", "10.0.0.1")
+                .h2()
+                .try_send()
+        })
+        .collect();
+    flood.join_next().await;
+
+    for _ in 0..10 {
+        assert_eq!(login(&node, "10.0.0.2", ROOT_PASSWORD).await, 200);
+    }
 }

@@ -11,6 +11,9 @@ pub enum LoginResult {
     Right(String),
     /// The client with this key has sent a different password.
     Wrong(String),
+    /// The client with this key has named an account that does not exist. This counts like a wrong
+    /// password, so that lockouts do not show which accounts exist.
+    UnknownName(String),
     /// An operator has reset the password of the account with this name. The count begins again for
     /// all clients.
     Reset(String),

@@ -13,6 +13,7 @@ use callboard_base::clock;
 use callboard_machine::registry::{RegistryCommand, RegistryResponse};
 use callboard_raft::RegistryReplica;
 use callboard_registry_core::accounts::guard::LoginGuard;
+use callboard_registry_core::accounts::password::hashes_passwords;
 use callboard_registry_core::nacos::record_health;
 use callboard_registry_core::v4::idle_versions::IdleVersions;
 use callboard_registry_core::v4::instances::remove_expired;
@@ -316,13 +317,20 @@ impl RegistryLeader {
 
     /// Admits a request if this node leads and has a quorum, and attaches the current login locks
     /// (lockouts after failed logins) to it.
+    ///
+    /// A login gets them only when its turn has come ([`Self::add_login_locks`]). Otherwise each
+    /// waiting login of a flood would hold a copy of the whole list.
     pub fn admit(
         &self,
         replica: &RegistryReplica,
         request: &mut RegistryRequest,
     ) -> Result<(), NotLeading> {
         match &*self.duties.lock() {
-            Some(duties) if duties.has_quorum => duties.logins.add_locks(request),
+            Some(duties) if duties.has_quorum => {
+                if !hashes_passwords(request) {
+                    duties.logins.add_locks(request);
+                }
+            }
             Some(_) => return Err(NotLeading(None)),
             None => {
                 return Err(NotLeading(

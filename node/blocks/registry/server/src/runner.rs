@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_base::blocking::spawn_blocking;
 use callboard_base::compute::ComputePool;
+use callboard_base::shares::PermitShares;
 use callboard_base::tasks::Tasks;
 use callboard_registry_core::accounts::ACCESS_TABLES;
 use callboard_registry_core::draft::{LargeRow, LargeRows};
@@ -20,7 +21,7 @@ use callboard_registry_core::{
     complete, handle, over_budget,
 };
 use callboard_util::work::{OverBudget, REQUEST_STEPS, WorkBudget};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::refusals::unavailable;
 use crate::rows::LocalRows;
@@ -41,6 +42,8 @@ pub struct HandlerRunner {
     settings: Arc<SharedSettings>,
     /// Permits for requests that hash passwords.
     hashing_permits: Arc<Semaphore>,
+    /// The places of each client in the queue for `hashing_permits`.
+    hashing_queue_places: PermitShares,
     tasks: Tasks,
 }
 
@@ -50,6 +53,7 @@ impl HandlerRunner {
             rows,
             settings,
             hashing_permits: Arc::new(Semaphore::new(max_concurrent_hashes())),
+            hashing_queue_places: PermitShares::per_user(max_concurrent_hashes()),
             tasks,
         }
     }
@@ -111,9 +115,8 @@ impl HandlerRunner {
         request: &RegistryRequest,
         add_locks: impl FnOnce(&mut RegistryRequest),
     ) -> DraftedRequest {
-        let Ok(Ok(permit)) =
-            tokio::time::timeout(HASHING_WAIT, self.hashing_permits.clone().acquire_owned()).await
-        else {
+        let waiting = self.acquire_hashing_permit(&request.client);
+        let Ok(Some(permit)) = tokio::time::timeout(HASHING_WAIT, waiting).await else {
             let response = unavailable(request, "too many passwords are being checked: try again");
             return DraftedRequest::failed(Failure::Response(Box::new(response)));
         };
@@ -137,6 +140,15 @@ impl HandlerRunner {
         hashing
             .await
             .unwrap_or_else(|error| DraftedRequest::failed(Failure::Corrupt(error.to_string())))
+    }
+
+    /// Waits until `client` may hash a password.
+    ///
+    /// The clients take turns: each has only as many requests in the common queue as can run at a
+    /// time. So a flood from one address delays the login of another by two hashes at most.
+    async fn acquire_hashing_permit(&self, client: &str) -> Option<OwnedSemaphorePermit> {
+        let _place = self.hashing_queue_places.permit(client).await?;
+        self.hashing_permits.clone().acquire_owned().await.ok()
     }
 
     /// Completes a draft for its commit, parsing its contracts in the compute pool.
@@ -231,7 +243,8 @@ fn max_concurrent_hashes() -> usize {
 #[cfg(test)]
 mod tests {
     use callboard_registry_core::Verb;
-    use futures_util::FutureExt;
+    use futures_util::stream::FuturesUnordered;
+    use futures_util::{FutureExt, StreamExt};
 
     use super::*;
 
@@ -261,5 +274,32 @@ mod tests {
         drop(release);
         runtime.block_on(runner.draft_with_hashing(&login, |_| admitted += 1));
         assert_eq!(admitted, cpus.div_ceil(2) + 1);
+    }
+
+    #[tokio::test]
+    async fn a_login_overtakes_the_flood_of_another_client() {
+        let settings = Arc::new(SharedSettings::new(RegistrySettings::default()));
+        let runner = &HandlerRunner::new(Arc::default(), settings, Tasks::new());
+        let clients = std::iter::repeat_n("flood", 1_000).chain(["honest"]);
+        let mut waiting: FuturesUnordered<_> = clients
+            .map(|client| {
+                // Without the budget of Tokio, each request queues at its first poll.
+                tokio::task::unconstrained(async move {
+                    (client, runner.acquire_hashing_permit(client).await)
+                })
+            })
+            .collect();
+
+        // Let all of them queue while the permits are taken.
+        let all_permits = max_concurrent_hashes() as u32;
+        let running = runner.hashing_permits.acquire_many(all_permits).await;
+        assert!(waiting.next().now_or_never().is_none());
+        drop(running);
+
+        let mut before = 0;
+        while let Some(("flood", _permit)) = waiting.next().await {
+            before += 1;
+        }
+        assert!(before <= max_concurrent_hashes(), "{before}");
     }
 }

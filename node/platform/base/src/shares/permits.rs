@@ -38,6 +38,12 @@ impl PermitShares {
         }
     }
 
+    /// Creates `permits` for each user, and no common ones. In front of a queue, this limits how
+    /// many places of it one user can take.
+    pub fn per_user(permits: usize) -> Self {
+        Self::with_reserved(0, permits)
+    }
+
     /// The permits for all users.
     pub fn common(&self) -> &Semaphore {
         &self.common

@@ -5,6 +5,9 @@
 //! [`LoginGuard::add_locks`] before the handler runs, and [`LoginGuard::record`] with the
 //! [`LoginResult`] afterwards. So no mutex is held while passwords are hashed. Guesses that run at
 //! the same time are counted when they end.
+//!
+//! The table is bounded, and a client can invent any number of names. So entries of invented names
+//! are evicted first, and cannot push out the count of a real account.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -34,6 +37,8 @@ pub struct LoginGuard {
 struct FailedLogin {
     failures: u32,
     last_failure_at: i64,
+    /// Whether an account has the name.
+    is_account: bool,
 }
 
 impl FailedLogin {
@@ -74,7 +79,8 @@ impl LoginGuard {
     pub fn record(&mut self, result: LoginResult, now: i64) {
         match result {
             LoginResult::Right(key) => drop(self.failed.remove(&key)),
-            LoginResult::Wrong(key) => self.count_failure(key, now),
+            LoginResult::Wrong(key) => self.count_failure(key, now).is_account = true,
+            LoginResult::UnknownName(key) => self.count_failure(key, now).is_account = false,
             LoginResult::Reset(name) => {
                 let prefix = login_key(&name, "");
                 self.failed.retain(|key, _| !key.starts_with(&prefix));
@@ -82,7 +88,7 @@ impl LoginGuard {
         }
     }
 
-    fn count_failure(&mut self, key: String, now: i64) {
+    fn count_failure(&mut self, key: String, now: i64) -> &mut FailedLogin {
         let previous = self
             .failed
             .remove(&key)
@@ -90,33 +96,31 @@ impl LoginGuard {
         if self.failed.len() >= MAX_LOGINS {
             self.evict(now);
         }
-
-        let failures = previous
-            .map_or(0, |failed| failed.failures)
-            .saturating_add(1);
-        self.failed.insert(
-            key,
-            FailedLogin {
-                failures,
-                last_failure_at: now,
-            },
-        );
-
         debug_assert!(
-            self.failed.len() <= MAX_LOGINS,
+            self.failed.len() < MAX_LOGINS,
             "eviction keeps the failed logins within their limit"
         );
+
+        let failures = previous.map_or(0, |failed| failed.failures);
+        self.failed.entry(key).or_insert(FailedLogin {
+            failures: failures.saturating_add(1),
+            last_failure_at: now,
+            is_account: false,
+        })
     }
 
     /// Removes expired entries. If the table is still full, evicts the oldest entry, preferring
-    /// unlocked ones.
+    /// those of unknown names, and then unlocked ones.
     fn evict(&mut self, now: i64) {
         self.failed.retain(|_, failed| now < failed.expires_at());
         if self.failed.len() >= MAX_LOGINS {
-            let oldest = self
-                .failed
-                .iter()
-                .min_by_key(|(_, failed)| (failed.is_locked(), failed.last_failure_at));
+            let oldest = self.failed.iter().min_by_key(|(_, failed)| {
+                (
+                    failed.is_account,
+                    failed.is_locked(),
+                    failed.last_failure_at,
+                )
+            });
             if let Some(key) = oldest.map(|(key, _)| key.clone()) {
                 self.failed.remove(&key);
             }
@@ -219,6 +223,22 @@ mod tests {
         (0..MAX_LOGINS + 5).for_each(|name| guard.record(wrong(&name.to_string()), 3));
         assert_eq!(guard.failed.len(), MAX_LOGINS);
         assert_eq!(locked(&guard, 3), ["a::1"]);
+    }
+
+    #[test]
+    fn invented_names_do_not_evict_the_count_of_an_account() {
+        let mut guard = LoginGuard::default();
+        guard.record(wrong("root::1"), 0);
+        guard.record(wrong("root::1"), 0);
+
+        for name in 0..MAX_LOGINS + 5 {
+            for _ in 0..MAX_FAILURES {
+                guard.record(LoginResult::UnknownName(format!("{name}::1")), 1);
+            }
+        }
+
+        guard.record(wrong("root::1"), 2);
+        assert!(locked(&guard, 2).contains(&"root::1".to_owned()));
     }
 
     #[test]

@@ -75,7 +75,9 @@ fn check_password(
         )
         .into());
     }
-    if name.len() > model::MAX_NAME {
+    // Such a login cannot be right, so it is no guess. It costs its client no hash either, and
+    // must not take a place among the counted failures.
+    if name.len() > model::MAX_NAME || password.len() > password::MAX_LENGTH {
         return Err(RegistryError::new(error_code, "").into());
     }
 
@@ -84,10 +86,10 @@ fn check_password(
         account.as_ref().map(|account| &*account.password_hash),
         password,
     );
-    draft.report_login(if is_correct {
-        LoginResult::Right(key)
-    } else {
-        LoginResult::Wrong(key)
+    draft.report_login(match account {
+        Some(_) if is_correct => LoginResult::Right(key),
+        Some(_) => LoginResult::Wrong(key),
+        None => LoginResult::UnknownName(key),
     });
 
     if is_correct && let Some(account) = account {

@@ -11,7 +11,7 @@ use crate::error::RegistryError;
 use crate::request::{RegistryRequest, Verb};
 
 /// The maximum length of a password. Longer ones are neither set nor hashed.
-const MAX_LENGTH: usize = 32;
+pub(super) const MAX_LENGTH: usize = 32;
 
 /// A hash that matches no password. Checking it takes as long as checking a real one.
 const NO_PASSWORD: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";

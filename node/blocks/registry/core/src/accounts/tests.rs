@@ -186,6 +186,19 @@ fn guessing_locks_the_name_for_the_client_alone() {
 }
 
 #[test]
+fn an_unknown_name_is_locked_like_an_account_and_an_overlong_password_is_not_counted() {
+    let mut client = AccountClient::root();
+    for (name, password, last_code) in [
+        ("nobody", PASSWORD.to_owned(), "403201"),
+        (ROOT, "x".repeat(33), "401202"),
+    ] {
+        let login = json!({"name": name, "password": password});
+        let codes = [(); 4].map(|()| client.code("POST /v4/token", login.clone()));
+        assert_eq!(codes, ["401202", "401202", "401202", last_code], "{name}");
+    }
+}
+
+#[test]
 fn a_token_ends_with_its_time_and_its_account() {
     let mut client = AccountClient::root();
     let root = client.token.clone();
