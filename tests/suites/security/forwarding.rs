@@ -85,6 +85,62 @@ async fn what_a_client_says_about_itself_is_replaced_and_callbacks_are_closed() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn internal_headers_reach_a_target_only_from_a_policy() {
+    const INTERNAL: [&str; 5] = [
+        "proxy",
+        "dapr-reentrancy-id",
+        "callboard-reminder-occurrence",
+        "callboard-job-due",
+        "callboard_job_missed",
+    ];
+    let app = App::hosting(&["Cart"]).await;
+    app.respond_with("/hello", 200, "");
+
+    let directory = TempDir::new().expect("make a folder");
+    let url = format!("http://{}", app.address);
+    let headers = INTERNAL.map(|name| format!("<Header name='{name}'>policy</Header>"));
+    let set = format!(
+        "<AssignMessage name='Set'><Set><Headers>{}</Headers></Set></AssignMessage>",
+        headers.concat()
+    );
+    let endpoint = format!(
+        "<PreFlow><Request><Step><Name>Set</Name></Step></Request></PreFlow>\
+         <RouteRule name='all'><URL>{url}</URL></RouteRule>"
+    );
+    write_proxy(directory.path(), "set", &endpoint, &[("Set", &set)]);
+    let routes = json!({ "routes": {
+        "/app": "app:edge", "/service": "service:edge", "/carts": "actor:Cart", "/server": url,
+    } });
+    let edge = IngressNode::start(&routes, |setup| {
+        setup
+            .app(&app)
+            .arg("--ingress-trusted-proxies=127.0.0.1")
+            .arg(format!("--proxies-path={}", directory.path().display()))
+    })
+    .await;
+
+    for (path, expected) in [
+        ("/app/hello", None),
+        ("/service/hello", None),
+        ("/carts/alice/add", None),
+        ("/server/hello", None),
+        ("/set/hello", Some("policy")),
+    ] {
+        let forged = INTERNAL
+            .iter()
+            .fold(edge.post(path), |call, name| call.header(name, "client"));
+        forged.send().await.expect(200);
+
+        let call = app.invocations().pop().expect("a call");
+        assert_eq!(
+            INTERNAL.map(|name| call.header(name)),
+            [expected; 5],
+            "{path}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_trusted_proxy_says_who_the_client_is_and_whether_it_has_used_tls() {
     let app = App::plain().await;
     app.respond_with("/hello", 200, "");

@@ -21,15 +21,20 @@ const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 /// The prefixes of headers that only a trusted proxy may send.
 const PROXY_ONLY_PREFIXES: [&str; 4] = ["x-forwarded-", "forwarded", "x-real-ip", "x-original-"];
 /// The prefixes of headers that no peer may write: those of nodes, and those by which frameworks
-/// replace the path.
-const FORBIDDEN_PREFIXES: [&str; 6] = [
+/// replace the path. With the reentrancy id, a client could enter a running turn of an actor.
+const FORBIDDEN_PREFIXES: [&str; 7] = [
     "dapr-caller-",
     "dapr-callee-",
     "dapr-api-call",
-    "callboard-idempotency-",
+    "dapr-reentrancy-id",
+    "callboard-",
     "x-original-url",
     "x-rewrite-url",
 ];
+
+/// No peer may write this header either. A CGI server gives it to its program as `HTTP_PROXY`,
+/// which then sends its own calls there ("httpoxy", CVE-2016-5385).
+const PROXY: &str = "proxy";
 
 /// The other end of a connection to the ingress.
 #[derive(Debug)]
@@ -86,7 +91,8 @@ impl IngressPeer {
     /// part of the path that the target does not see.
     pub fn set_forwarded_headers(&self, headers: &mut HeaderMap, host: &str, prefix: &str) {
         let is_forged = |name: &&HeaderName| {
-            begins_with_any(name, &FORBIDDEN_PREFIXES)
+            *name == PROXY
+                || begins_with_any(name, &FORBIDDEN_PREFIXES)
                 || (!self.is_trusted && begins_with_any(name, &PROXY_ONLY_PREFIXES))
         };
         for name in headers

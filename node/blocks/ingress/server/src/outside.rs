@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_app::call::REENTRANCY_ID;
 use callboard_app::callback_paths;
 use callboard_app::method::{InvokedMethod, RequestedMethod};
 use callboard_app::response;
@@ -365,8 +364,6 @@ impl RequestOutside {
                 let actors = &self.ingress.context.actors;
 
                 let mut request = self.build_request(&mut call.message)?;
-                // With this id, a client could enter a turn of the actor that still runs.
-                request.headers_mut().remove(REENTRANCY_ID);
                 // With this mark, the call cannot reach the actor methods that receive events.
                 if !call.opens_callback {
                     request.headers_mut().insert(
