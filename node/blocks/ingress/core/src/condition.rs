@@ -9,6 +9,7 @@
 
 mod comparison;
 mod error;
+mod header_values;
 mod lexer;
 mod matcher;
 mod parse;
@@ -33,7 +34,10 @@ pub(crate) enum UndecidedCondition {
     Path(#[from] AmbiguousPath),
     #[error(transparent)]
     Budget(#[from] OverBudget),
-    #[error("Servers may read the path, the verb or the host of this request in different ways")]
+    #[error(
+        "Servers may read the path, the verb, the host or a repeated header of this request in \
+         different ways"
+    )]
     Readings,
 }
 
@@ -99,6 +103,17 @@ impl ConditionOperand {
         }
     }
 
+    /// Returns the values besides `value` that a server may read, if this is a repeated header.
+    fn other_values(&self, value: Option<&FlowValue>, state: &FlowState) -> Vec<FlowValue> {
+        match self {
+            Self::Variable(variable) | Self::Word(variable, _) if guards_server(state) => {
+                let values = header_values::other_values(*variable, value, state);
+                values.into_iter().map(FlowValue::Text).collect()
+            }
+            Self::Variable(_) | Self::Word(..) | Self::Literal(_) => Vec::new(),
+        }
+    }
+
     fn read(&self, state: &FlowState) -> Option<FlowValue> {
         match self {
             // A message without a body is not null.
@@ -147,8 +162,14 @@ impl FlowCondition {
             Self::Any(parts) => union(parts.iter().map(|part| part.readings(state))),
             Self::Not(part) => Ok(!part.readings(state)?),
             Self::Holds(operand) => {
-                let is_true = operand.read(state).is_some_and(|value| value.is_true());
-                Ok(RequestReadings::ALL.when(is_true))
+                let value = operand.read(state);
+                let is_true = value.as_ref().is_some_and(FlowValue::is_true);
+                let mut readings = RequestReadings::ALL.when(is_true);
+                for other in operand.other_values(value.as_ref(), state) {
+                    readings =
+                        readings.or_for_other_value(RequestReadings::ALL.when(other.is_true()));
+                }
+                Ok(readings)
             }
             Self::Compare(comparison) => comparison.readings(state),
         }
@@ -205,6 +226,12 @@ pub(crate) fn first_applying<'a, T>(
 
     found.sort_by_key(|(_, readings)| !readings.has_sent());
     Ok(found)
+}
+
+/// Whether a step can still keep the request from a server: not after a fault, and not after the
+/// response. Only then do readings matter.
+fn guards_server(state: &FlowState) -> bool {
+    !state.facts.is_error && state.facts.sent_at == 0
 }
 
 /// Returns the readings in which any part holds. If these are all, it does not matter that another

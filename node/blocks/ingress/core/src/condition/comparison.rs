@@ -1,17 +1,20 @@
 //! Evaluates one comparison of a condition, in all readings of the request.
 //!
-//! A *reading* is one way in which a server may interpret the verb, the host or the path, such as
-//! without regard to case (`readings.rs`). The result is the set of readings in which the
-//! comparison holds, so that a client cannot skip a check with a different spelling.
+//! A *reading* is one way in which a server may interpret the verb, the host, the path or a
+//! header, such as without regard to case (`readings.rs`). The result is the set of readings in
+//! which the comparison holds, so that a client cannot skip a check with a different spelling.
 
 use callboard_policy::path_readings::fold_case;
 use callboard_util::work::{INLINE_BYTES, OverBudget, WorkBudget};
 
 use super::readings::{AmbiguousPart, RequestReadings};
-use super::{CompareOperator, ConditionOperand, UndecidedCondition, ValueMatcher};
+use super::{CompareOperator, ConditionOperand, UndecidedCondition, ValueMatcher, guards_server};
 use crate::extract::java_regex::pay_for_pattern;
 use crate::message::host::host_name;
 use crate::variable::{FlowState, FlowValue, VariableId};
+
+/// The most pairs of values that one comparison tries for repeated headers.
+const MAX_VALUE_PAIRS: usize = 256;
 
 #[derive(Debug, Clone)]
 pub(crate) struct ValueComparison {
@@ -77,11 +80,43 @@ impl ValueComparison {
     ///
     /// # Errors
     ///
-    /// The result depends on escapes in the client's path, the request names too many verbs, or a
-    /// regular expression reaches its limit.
+    /// The result depends on escapes in the client's path, the request names too many verbs or
+    /// values of a header, or a regular expression reaches its limit.
     pub fn readings(&self, state: &FlowState) -> Result<RequestReadings, UndecidedCondition> {
         let left = self.left.read(state);
         let right = self.right.read(state);
+        let mut other_lefts = self.left.other_values(left.as_ref(), state);
+        let mut other_rights = self.right.other_values(right.as_ref(), state);
+        if other_lefts.is_empty() && other_rights.is_empty() {
+            return self.readings_for(left, right, state);
+        }
+
+        // In a comparison with null, all values have the same result.
+        if right.is_none() && other_rights.is_empty() {
+            other_lefts.truncate(1);
+        }
+        if (other_lefts.len() + 1) * (other_rights.len() + 1) > MAX_VALUE_PAIRS {
+            return Err(UndecidedCondition::Readings);
+        }
+
+        let mut readings = self.readings_for(left.clone(), right.clone(), state)?;
+        let rights: Vec<_> = other_rights.into_iter().map(Some).chain([right]).collect();
+        for left in other_lefts.into_iter().map(Some).chain([left]) {
+            for right in &rights {
+                let other = self.readings_for(left.clone(), right.clone(), state)?;
+                readings = readings.or_for_other_value(other);
+            }
+        }
+        Ok(readings)
+    }
+
+    /// Returns the readings in which the comparison holds for these values of its operands.
+    fn readings_for(
+        &self,
+        left: Option<FlowValue>,
+        right: Option<FlowValue>,
+        state: &FlowState,
+    ) -> Result<RequestReadings, UndecidedCondition> {
         let is_negated = self.operator == CompareOperator::NotEqual;
         let operator = if is_negated {
             CompareOperator::Equal
@@ -89,10 +124,7 @@ impl ValueComparison {
             self.operator
         };
 
-        // Readings matter only while a step can still keep the request from a server: not after a
-        // fault, and not after the response.
-        let guards_server =
-            !state.facts.is_error && state.facts.sent_at == 0 && !is_ordering(operator);
+        let has_spellings = guards_server(state) && !is_ordering(operator);
         let mut combined = None;
         for (is_left, operand, value, other) in [
             (true, &self.left, &left, &right),
@@ -116,7 +148,7 @@ impl ValueComparison {
 
             for part in AmbiguousPart::ALL
                 .into_iter()
-                .filter(|part| guards_server && part.matches(variable, text, state))
+                .filter(|part| has_spellings && part.matches(variable, text, state))
             {
                 let found = rule.readings(part, text, state)?;
                 let previous = combined.unwrap_or(found);

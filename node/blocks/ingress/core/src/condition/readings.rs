@@ -1,4 +1,5 @@
-//! The ways in which a server may read the verb, the host and the path that a condition compares.
+//! The ways in which a server may read the verb, the host, the path and the headers that a
+//! condition compares.
 //!
 //! A condition has one result for each reading of the request. A request must not skip a step that
 //! one of its readings would run. There are two kinds of readings:
@@ -6,8 +7,8 @@
 //! - **Standard** ones are those of all servers: the request as it was sent, `HEAD` as `GET`, the
 //!   host without its port. Honest clients rely on them, so their steps run.
 //! - The others are those of some servers: the path in a different case or without its final slash,
-//!   a different verb that the request names. Their steps may grant something, too, and so they do
-//!   not run. The request is refused instead.
+//!   a different verb that the request names, another value of a repeated header. Their steps may
+//!   grant something, too, and so they do not run. The request is refused instead.
 //!
 //! Escapes in a path are checked apart from this: see `UnclearPath`.
 
@@ -20,40 +21,68 @@ use crate::variable::{FlowState, VariableId};
 
 /// A set of readings, one in each bit. A reading is one choice for the verb, one for the host, and
 /// one for the path.
+///
+/// Repeated headers allow too many choices to give each its bit (`header_values`). So the set has a
+/// lower and an upper bound for them, as in interval arithmetic: `certain ⊆ first ⊆ possible`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct RequestReadings(u64);
+pub(crate) struct RequestReadings {
+    /// The readings that are in the set if the first value of each header counts.
+    first: u64,
+    /// Those that are in it whichever values count.
+    certain: u64,
+    /// Those that may be in it for some values.
+    possible: u64,
+}
 
 impl RequestReadings {
-    pub const ALL: Self = Self(u64::MAX);
-    pub const NONE: Self = Self(0);
+    pub const ALL: Self = Self::from_bits(u64::MAX);
+    pub const NONE: Self = Self::from_bits(0);
 
     /// The readings with the verb as it was sent. Each verb has 16 bits.
-    pub const SENT_VERB: Self = Self(0xffff);
-    pub const HEAD_AS_GET: Self = Self(0xffff << 16);
-    pub const OTHER_VERBS: [Self; MAX_OTHER_VERBS] = [Self(0xffff << 32), Self(0xffff << 48)];
+    pub const SENT_VERB: Self = Self::from_bits(0xffff);
+    pub const HEAD_AS_GET: Self = Self::from_bits(0xffff << 16);
+    pub const OTHER_VERBS: [Self; MAX_OTHER_VERBS] =
+        [Self::from_bits(0xffff << 32), Self::from_bits(0xffff << 48)];
     /// The readings of the host without its port.
     ///
     /// This and the next three masks are independent yes/no choices. Each covers a different half
     /// of a verb's 16 bits, so every combination of them has one bit. Bit 0 has none of them.
-    pub const WITHOUT_PORT: Self = Self(0xff00_ff00_ff00_ff00);
-    pub const ANY_PORT: Self = Self(0xf0f0_f0f0_f0f0_f0f0);
-    pub const ANY_CASE: Self = Self(0xcccc_cccc_cccc_cccc);
-    pub const ANY_FINAL_SLASH: Self = Self(0xaaaa_aaaa_aaaa_aaaa);
+    pub const WITHOUT_PORT: Self = Self::from_bits(0xff00_ff00_ff00_ff00);
+    pub const ANY_PORT: Self = Self::from_bits(0xf0f0_f0f0_f0f0_f0f0);
+    pub const ANY_CASE: Self = Self::from_bits(0xcccc_cccc_cccc_cccc);
+    pub const ANY_FINAL_SLASH: Self = Self::from_bits(0xaaaa_aaaa_aaaa_aaaa);
+
+    const fn from_bits(bits: u64) -> Self {
+        Self {
+            first: bits,
+            certain: bits,
+            possible: bits,
+        }
+    }
 
     /// Returns these readings if a comparison `holds` in them, and otherwise none.
     pub fn when(self, holds: bool) -> Self {
         if holds { self } else { Self::NONE }
     }
 
+    /// Widens the bounds by the result that a comparison has for another value of a header.
+    pub fn or_for_other_value(self, other: Self) -> Self {
+        Self {
+            first: self.first,
+            certain: self.certain & other.certain,
+            possible: self.possible | other.possible,
+        }
+    }
+
     /// Whether the request as it was sent is among them.
     pub fn has_sent(self) -> bool {
-        self.0 & 1 != 0
+        self.first & 1 != 0
     }
 
     /// Whether the set contains a reading that all servers share.
     pub fn has_standard(self) -> bool {
         let nonstandard = Self::ANY_PORT | Self::ANY_CASE | Self::ANY_FINAL_SLASH;
-        self & (Self::SENT_VERB | Self::HEAD_AS_GET) & !nonstandard != Self::NONE
+        (self & (Self::SENT_VERB | Self::HEAD_AS_GET) & !nonstandard).first != 0
     }
 }
 
@@ -61,7 +90,11 @@ impl BitAnd for RequestReadings {
     type Output = Self;
 
     fn bitand(self, other: Self) -> Self {
-        Self(self.0 & other.0)
+        Self {
+            first: self.first & other.first,
+            certain: self.certain & other.certain,
+            possible: self.possible & other.possible,
+        }
     }
 }
 
@@ -69,7 +102,11 @@ impl BitOr for RequestReadings {
     type Output = Self;
 
     fn bitor(self, other: Self) -> Self {
-        Self(self.0 | other.0)
+        Self {
+            first: self.first | other.first,
+            certain: self.certain | other.certain,
+            possible: self.possible | other.possible,
+        }
     }
 }
 
@@ -77,7 +114,11 @@ impl Not for RequestReadings {
     type Output = Self;
 
     fn not(self) -> Self {
-        Self(!self.0)
+        Self {
+            first: !self.first,
+            certain: !self.possible,
+            possible: !self.certain,
+        }
     }
 }
 
@@ -102,13 +143,8 @@ impl AmbiguousPart {
     /// parts.
     pub fn matches(self, variable: VariableId, value: &str, state: &FlowState) -> bool {
         let entry = state.names().entry(variable);
-        let part = entry
-            .part
-            .as_ref()
-            .filter(|(message, _)| state.message(*message).is_some())
-            .map(|(_, part)| part);
-        let is_policy_variable =
-            part.is_none() && entry.context.is_none() && entry.constant.is_none();
+        let part = message_part(variable, state);
+        let is_policy_variable = is_policy_variable(variable, state);
 
         match self {
             Self::Verb => {
@@ -140,6 +176,18 @@ impl AmbiguousPart {
             }
         }
     }
+}
+
+/// Whether only policies give the variable its value.
+pub(super) fn is_policy_variable(variable: VariableId, state: &FlowState) -> bool {
+    let entry = state.names().entry(variable);
+    message_part(variable, state).is_none() && entry.context.is_none() && entry.constant.is_none()
+}
+
+/// Returns the part that the variable names, if its message exists.
+fn message_part(variable: VariableId, state: &FlowState) -> Option<&MessagePart> {
+    let (message, part) = state.names().entry(variable).part.as_ref()?;
+    state.message(*message).map(|_| part)
 }
 
 /// Whether `value` contains the path suffix, or consists of some of its segments.

@@ -1,5 +1,5 @@
-//! No reading of a verb, a host or a path leads around a key, wherever the bundle has its
-//! condition.
+//! No reading of a verb, a host, a path or a header leads around a key, wherever the bundle has
+//! its condition.
 
 use http::HeaderMap;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -282,6 +282,84 @@ fn a_key_on_a_host_holds_for_all_ports() {
             ("GET /p host a", 200),
         ],
     );
+}
+
+#[test]
+fn a_key_on_a_header_holds_for_each_of_its_values() {
+    check(
+        "request.header.x-role = 'admin'",
+        &[
+            ("GET /p x-role admin", 401),
+            ("GET /p x-role a x-role b", 200),
+            ("GET /p?key=k x-role admin x-role admin", 200),
+            ("GET /p x-role a x-role admin", 400),
+            ("GET /p x-role a,admin,b", 400),
+            ("GET /p x_role admin", 400),
+        ],
+    );
+    // The check is for all but the known roles, and the second value is none of them.
+    check(
+        "request.header.x-role != 'guest' and request.header.x-role != 'user'",
+        &[
+            ("GET /p x-role user", 200),
+            ("GET /p x-role guest x-role user x-role admin", 400),
+        ],
+    );
+    check(
+        "request.header.x-tenant != request.queryparam.tenant",
+        &[
+            ("GET /p?tenant=own x-tenant own", 200),
+            ("GET /p?tenant=own x-tenant own x-tenant victim", 400),
+        ],
+    );
+    check(
+        "request.header.x-amount > 100",
+        &[("GET /p x-amount 5 x-amount 500", 400)],
+    );
+    check(
+        "request.header.x-debug",
+        &[("GET /p x-debug false x-debug true", 400)],
+    );
+}
+
+#[test]
+fn a_key_on_the_copy_of_a_header_holds_for_each_of_its_values() {
+    let copy = "<AssignMessage name='A'><AssignVariable><Name>role</Name>\
+                <Ref>request.header.x-role</Ref></AssignVariable></AssignMessage>";
+    let flows = format!("<Flows><Flow><Condition>role = \"admin\"</Condition>{KEY}</Flow></Flows>");
+    let bundle = TestBundle::new(&[copy])
+        .with_policies(&[VERIFY])
+        .with_endpoint(&flows)
+        .in_environment("apiKeys: [{key: k}]");
+
+    assert_eq!(status(&bundle, "GET /p x-role a"), 200);
+    assert_eq!(status(&bundle, "GET /p x-role a x-role admin"), 400);
+}
+
+#[test]
+fn the_lists_and_commas_of_ordinary_clients_are_no_other_reading() {
+    for (condition, request) in [
+        (
+            "request.header.accept = 'application/xml'",
+            "GET /p accept text/html,application/xml",
+        ),
+        (
+            "request.header.user-agent ~ '*Mobile*'",
+            "GET /p user-agent Mozilla(KHTML,Gecko)Mobile",
+        ),
+        (
+            "request.header.x-forwarded-for != '1.1.1.1'",
+            "GET /p x-forwarded-for 1.1.1.1 x-forwarded-for 10.0.0.1",
+        ),
+        ("request.header.x-role.1 = 'admin'", "GET /p x-role a,admin"),
+    ] {
+        check(condition, &[(request, 200)]);
+    }
+
+    let ids: Vec<_> = (0..1_000).map(|id| id.to_string()).collect();
+    let request = format!("GET /p x-ids {}", ids.join(","));
+    check("request.header.x-ids = null", &[(&request, 200)]);
+    check("request.header.x-ids = 'all'", &[(&request, 400)]);
 }
 
 #[test]

@@ -1,0 +1,131 @@
+//! The values that a server may take from a header which a request has more than once.
+//!
+//! `request.header.NAME` is the first value, as in Apigee. Other servers take the last one, any of
+//! them, or all of them joined by commas (RFC 9110, section 5.3). CGI and WSGI servers also read
+//! `x_role` as `x-role`. So `x-role: a` before `x-role: admin` must not skip a step for `admin`.
+
+use std::borrow::Cow;
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+use super::readings::is_policy_variable;
+use crate::variable::part::{MessagePart, ValuePick};
+use crate::variable::{FlowState, FlowValue, VariableId};
+
+/// The beginnings of the standard headers that are lists. Ordinary clients and proxies send several
+/// values in them, so a condition on the first one means just that.
+const LISTS: [&str; 21] = [
+    "accept",
+    "access-control-request-headers",
+    "baggage",
+    "cache-control",
+    "content-encoding",
+    "content-language",
+    "forwarded",
+    "grpc-accept-encoding",
+    "if-match",
+    "if-none-match",
+    "keep-alive",
+    "link",
+    "pragma",
+    "prefer",
+    "priority",
+    "range",
+    "sec-",
+    "tracestate",
+    "upgrade",
+    "via",
+    "x-forwarded-",
+];
+
+/// The standard headers that have one value, in which a comma is an ordinary character.
+const WITH_COMMAS: [&str; 8] = [
+    "authorization",
+    "cookie",
+    "date",
+    "if-modified-since",
+    "if-range",
+    "if-unmodified-since",
+    "referer",
+    "user-agent",
+];
+
+/// Returns the values besides `value` that a server may read for `variable`. They are empty unless
+/// the variable stands for a repeated header of the request.
+pub(super) fn other_values(
+    variable: VariableId,
+    value: Option<&FlowValue>,
+    state: &FlowState,
+) -> Vec<String> {
+    let Some(request) = state.message(VariableId::REQUEST) else {
+        return Vec::new();
+    };
+    let headers = &request.headers;
+    let text = match value {
+        Some(FlowValue::Text(text)) => Some(text.as_str()),
+        Some(_) => return Vec::new(),
+        None => None,
+    };
+
+    let entry = state.names().entry(variable);
+    let mut values = match &entry.part {
+        Some((message, MessagePart::Header(name, ValuePick::First)))
+            if state.resolve(*message) == VariableId::REQUEST =>
+        {
+            possible_values(headers, name)
+        }
+        // A policy may have copied the header, so its variables are recognized by their text.
+        _ if is_policy_variable(variable, state) => headers
+            .keys()
+            .filter(|name| text.is_some_and(|text| first_value(&headers[*name]) == text.as_bytes()))
+            .flat_map(|name| possible_values(headers, name))
+            .collect(),
+        _ => Vec::new(),
+    };
+
+    values.retain(|other| Some(&**other) != text);
+    values.sort_unstable();
+    values.dedup();
+    values.into_iter().map(Cow::into_owned).collect()
+}
+
+/// Returns all values that a server may read for the header `name`.
+fn possible_values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Vec<Cow<'a, str>> {
+    if LISTS.iter().any(|list| name.as_str().starts_with(list)) {
+        return Vec::new();
+    }
+
+    let lines = || {
+        headers
+            .iter()
+            .filter(|(other, _)| is_same_variable(name, other))
+            .map(|(_, line)| line)
+    };
+    if WITH_COMMAS.contains(&name.as_str()) {
+        return lines()
+            .map(|line| String::from_utf8_lossy(first_value(line)))
+            .collect();
+    }
+
+    let mut values: Vec<_> = lines()
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b','))
+        .map(|value| String::from_utf8_lossy(value.trim_ascii()))
+        .collect();
+    if values.len() > 1 {
+        values.push(values.join(", ").into());
+    }
+    values
+}
+
+/// Returns the part of a line that `request.header.NAME` would be.
+fn first_value(line: &HeaderValue) -> &[u8] {
+    let mut values = line.as_bytes().split(|byte| *byte == b',');
+    values.next().unwrap_or_default().trim_ascii()
+}
+
+/// Whether a CGI server gives two headers to its program in one variable.
+fn is_same_variable(name: &HeaderName, other: &HeaderName) -> bool {
+    let normalize = |letter| if letter == b'_' { b'-' } else { letter };
+    let name = name.as_str().bytes().map(normalize);
+    name.eq(other.as_str().bytes().map(normalize))
+}
