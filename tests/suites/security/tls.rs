@@ -212,12 +212,28 @@ async fn another_machine_gets_only_readiness_and_the_dapr_api_in_clear_text() {
         node.post("/cluster/v1/tokens"),
         node.get("/v1/o/callboard/apis")
             .header("dapr-api-token", &token),
+        node.get("/v1/default/kie/kv")
+            .header("authorization", &format!("Bearer {token}")),
+        node.get("/v1.0/metadata").header("dapr-api-token", &token),
     ] {
         let response = refused.send().await.expect(403).text();
         assert!(response.contains("over TLS"), "{response}");
     }
     node.get("/cluster/v1/ready").send().await.expect_empty();
     node.get("/v1.0/metadata").send().await.expect(200);
+    node.get("/v1/default/kie/kv").send().await.expect(200);
+
+    let over_grpc = request(
+        node.grpc(),
+        "POST",
+        "/dapr.proto.runtime.v1.Dapr/GetMetadata",
+    )
+    .h2()
+    .header("content-type", "application/grpc")
+    .header("dapr-api-token", &token)
+    .body(vec![0; 5]);
+    let refused = over_grpc.send().await;
+    assert_eq!(refused.header("grpc-status"), Some("7"), "{refused:?}");
 
     let console = SocketAddr::new(host, 9640);
     let sent_on = request(console, "GET", "/actors").send().await.expect(302);

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use callboard_base::clock;
 use callboard_base::held::BodyOrigin;
+use callboard_base::sockets::is_local_address;
 use callboard_handler::large_requests::begin_in_pool;
 use callboard_handler::span_tags::tag_headers;
 use callboard_handler::{HandlerFuture, UnaryCall, streams, unary};
@@ -152,7 +153,13 @@ impl GrpcApi {
                 let request = Request::from_parts(head, body);
                 let response = self
                     .inner
-                    .handle_admitted(called_method, content_type, request, &mut record.span)
+                    .handle_admitted(
+                        called_method,
+                        self.client,
+                        content_type,
+                        request,
+                        &mut record.span,
+                    )
                     .await;
                 request_bytes = until_response.bytes();
                 response
@@ -213,6 +220,7 @@ impl GrpcApiInner {
     async fn handle_admitted(
         self: &Arc<Self>,
         called_method: CalledMethod,
+        client: Option<SocketAddr>,
         content_type: HeaderValue,
         mut request: Request<Body>,
         span: &mut Span,
@@ -240,10 +248,9 @@ impl GrpcApiInner {
             tag_headers(span, request.headers());
         }
 
-        let tokens = &self.admission.tokens;
-        if let Err(denied) = tokens.authorize(RouteRight::App, request.headers_mut()) {
+        if let Err(refusal) = self.authorize(client, request.headers_mut()) {
             self.on_unauthenticated(&called_method, &request);
-            return unary::status_response(unauthenticated(denied));
+            return unary::status_response(refusal);
         }
 
         if let Some(forwarder) = &self.apis.forwarder
@@ -290,6 +297,28 @@ impl GrpcApiInner {
         if let CalledMethod::Dapr(ServedMethod::Block(rpc)) = called_method {
             self.apis.on_unauthenticated(*rpc, request.extensions());
         }
+    }
+
+    /// Checks the token of a call, and removes it.
+    fn authorize(
+        &self,
+        client: Option<SocketAddr>,
+        headers: &mut HeaderMap,
+    ) -> Result<(), GrpcStatus> {
+        let role = self.admission.tokens.authorize(RouteRight::App, headers);
+        let role = role.map_err(unauthenticated)?;
+
+        // This port has no TLS.
+        let is_exposed = || {
+            self.node.config.api_tls.is_some()
+                && client.is_some_and(|client| !is_local_address(client.ip().to_canonical()))
+        };
+        if role.is_some() && is_exposed() {
+            let message = "other machines must use the tokens of operators over TLS, which the \
+                           gRPC port does not have";
+            return Err(GrpcStatus::new(Code::PermissionDenied, message));
+        }
+        Ok(())
     }
 
     /// Handles a call of the Dapr API: opens its stream, or reads and dispatches its single

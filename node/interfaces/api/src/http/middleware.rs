@@ -217,19 +217,22 @@ impl ApiMiddleware {
             None
         };
 
-        if matches!(right, RouteRight::Read | RouteRight::Change)
-            && request.extensions().get::<ConnectionTransport>()
-                == Some(&ConnectionTransport::Exposed)
-        {
-            let message = "other machines must use the cluster API of this node over TLS: write \
-                       https:// in its address";
-            return Err(Box::new(text(StatusCode::FORBIDDEN, message)));
-        }
-
         let role = self
             .admission
             .tokens
             .authorize(right, request.headers_mut());
+
+        let needs_tls = match right {
+            RouteRight::Read | RouteRight::Change => true,
+            // An operator's token lifts the limits of an app, such as its namespace in kie.
+            RouteRight::App => matches!(role, Ok(Some(_))),
+            RouteRight::Anyone | RouteRight::Member => false,
+        };
+        if needs_tls && request.extensions().get() == Some(&ConnectionTransport::Exposed) {
+            let message = "other machines must use the cluster API of this node, and the tokens \
+                           of operators, over TLS: write https:// in its address";
+            return Err(Box::new(text(StatusCode::FORBIDDEN, message)));
+        }
         let role = role.map_err(|denied| Box::new(refusal(right, denied)))?;
 
         let is_audited = match routed {
