@@ -17,7 +17,7 @@ SEEDS ?= 500
 DOSE ?= full
 
 .PHONY: help tools binaries build dist install test test-all test-crate test-one sim sdk sdk-all pictures conversations mutants \
-	rehearsal faults faults-small faults-full soak demo bench bench-limits fuzz fmt lint package test-image image chart check-version push-image publish ci
+	rehearsal faults faults-small faults-full soak demo bench bench-limits fuzz fmt lint audit package test-image image chart check-version push-image publish ci
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 18
@@ -177,6 +177,9 @@ lint: tools ## formatting, workflows, licences and sources of libraries, clippy 
 	@$(PROGRESS) cargo clippy --locked --workspace --all-targets -- -D warnings
 	@RUSTDOC="$(CURDIR)/.ci/rustdoc" RUSTDOCFLAGS='-D warnings' \
 		$(PROGRESS) cargo doc --locked --workspace --lib --no-deps --document-private-items
+
+audit: ## looks for the libraries of Cargo.lock in the RustSec database, which it fetches from GitHub (needs micromamba)
+	@tools=$$(.ci/conda $(LINTERS)); "$$tools/cargo-deny" --locked check --config .cargo/deny.toml advisories
 
 ci: ## what must pass before anything lands
 	@.ci/run

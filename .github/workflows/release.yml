@@ -24,8 +24,12 @@ jobs:
     needs: version
     uses: ./.github/workflows/gate.yml
 
+  audit:
+    needs: version
+    uses: ./.github/workflows/audit.yml
+
   packages:
-    needs: gate
+    needs: [gate, audit]
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]

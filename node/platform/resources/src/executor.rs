@@ -118,7 +118,7 @@ pub struct PolicyExecutor {
     /// recently used one is dropped at once.
     ///
     /// `moka`, which the ingress uses, would not do: it evicts with a delay and cannot change a
-    /// value in place. `lru` adds no build time, because the gossip library needs it, too.
+    /// value in place.
     breakers: Mutex<LruCache<String, CircuitBreaker>>,
     /// The number of calls by the state of their breaker. A call without a breaker counts as
     /// closed.
