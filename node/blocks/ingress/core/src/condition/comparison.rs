@@ -86,7 +86,7 @@ impl ValueComparison {
         let left = self.left.read(state);
         let right = self.right.read(state);
         let mut other_lefts = self.left.other_values(left.as_ref(), state);
-        let mut other_rights = self.right.other_values(right.as_ref(), state);
+        let other_rights = self.right.other_values(right.as_ref(), state);
         if other_lefts.is_empty() && other_rights.is_empty() {
             return self.readings_for(left, right, state);
         }

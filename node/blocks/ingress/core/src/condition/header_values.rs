@@ -12,10 +12,13 @@ use super::readings::is_policy_variable;
 use crate::variable::part::{MessagePart, ValuePick};
 use crate::variable::{FlowState, FlowValue, VariableId};
 
-/// The beginnings of the standard headers that are lists. Ordinary clients and proxies send several
-/// values in them, so a condition on the first one means just that.
-const LISTS: [&str; 21] = [
+/// The standard headers that are lists. Ordinary clients and proxies send several values in them,
+/// so a condition on the first one means just that.
+const LISTS: [&str; 28] = [
     "accept",
+    "accept-charset",
+    "accept-encoding",
+    "accept-language",
     "access-control-request-headers",
     "baggage",
     "cache-control",
@@ -31,12 +34,18 @@ const LISTS: [&str; 21] = [
     "prefer",
     "priority",
     "range",
-    "sec-",
     "tracestate",
     "upgrade",
     "via",
-    "x-forwarded-",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-port",
+    "x-forwarded-prefix",
+    "x-forwarded-proto",
+    "x-forwarded-server",
 ];
+/// The prefix of the headers that only browsers set. Many of them are lists, such as `Sec-CH-UA`.
+const BROWSER_PREFIX: &str = "sec-";
 
 /// The standard headers that have one value, in which a comma is an ordinary character.
 const WITH_COMMAS: [&str; 8] = [
@@ -91,7 +100,7 @@ pub(super) fn other_values(
 
 /// Returns all values that a server may read for the header `name`.
 fn possible_values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Vec<Cow<'a, str>> {
-    if LISTS.iter().any(|list| name.as_str().starts_with(list)) {
+    if is_list(name) {
         return Vec::new();
     }
 
@@ -121,6 +130,10 @@ fn possible_values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Vec<Cow<'a,
 fn first_value(line: &HeaderValue) -> &[u8] {
     let mut values = line.as_bytes().split(|byte| *byte == b',');
     values.next().unwrap_or_default().trim_ascii()
+}
+
+fn is_list(name: &HeaderName) -> bool {
+    LISTS.contains(&name.as_str()) || name.as_str().starts_with(BROWSER_PREFIX)
 }
 
 /// Whether a CGI server gives two headers to its program in one variable.

@@ -337,6 +337,17 @@ fn a_key_on_the_copy_of_a_header_holds_for_each_of_its_values() {
 }
 
 #[test]
+fn a_header_whose_name_begins_like_that_of_a_list_is_no_list() {
+    for name in ["preferred-role", "accept-role", "x-forwarded-user"] {
+        let request = format!("GET /p {name} a {name} admin");
+        check(
+            &format!("request.header.{name} = 'admin'"),
+            &[(&request, 400)],
+        );
+    }
+}
+
+#[test]
 fn the_lists_and_commas_of_ordinary_clients_are_no_other_reading() {
     for (condition, request) in [
         (
@@ -351,6 +362,11 @@ fn the_lists_and_commas_of_ordinary_clients_are_no_other_reading() {
             "request.header.x-forwarded-for != '1.1.1.1'",
             "GET /p x-forwarded-for 1.1.1.1 x-forwarded-for 10.0.0.1",
         ),
+        (
+            "request.header.accept-language = 'de'",
+            "GET /p accept-language en,de",
+        ),
+        ("request.header.sec-ch-ua = 'b'", "GET /p sec-ch-ua a,b"),
         ("request.header.x-role.1 = 'admin'", "GET /p x-role a,admin"),
     ] {
         check(condition, &[(request, 200)]);
