@@ -22,6 +22,7 @@ use crate::fault::FlowFault;
 use crate::variable::{FlowState, FlowValue, VariableId};
 use comparison::ValueComparison;
 pub use error::InvalidCondition;
+pub(crate) use header_values::other_lines;
 pub(crate) use matcher::ValueMatcher;
 pub use parse::{ConditionPrecedence, ParsedCondition, parse};
 pub(crate) use readings::{AmbiguousPart, RequestReadings};

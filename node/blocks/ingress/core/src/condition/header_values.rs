@@ -6,8 +6,10 @@
 
 use std::borrow::Cow;
 
+use http::header::COOKIE;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
+use super::guards_server;
 use super::readings::is_policy_variable;
 use crate::variable::part::{MessagePart, ValuePick};
 use crate::variable::{FlowState, FlowValue, VariableId};
@@ -83,10 +85,8 @@ pub(super) fn other_values(
         {
             possible_values(headers, name)
         }
-        // A policy may have copied the header, so its variables are recognized by their text.
-        _ if is_policy_variable(variable, state) => headers
-            .keys()
-            .filter(|name| text.is_some_and(|text| first_value(&headers[*name]) == text.as_bytes()))
+        _ if is_policy_variable(variable, state) => possible_sources(text, headers, state)
+            .into_iter()
             .flat_map(|name| possible_values(headers, name))
             .collect(),
         _ => Vec::new(),
@@ -96,6 +96,55 @@ pub(super) fn other_values(
     values.sort_unstable();
     values.dedup();
     values.into_iter().map(Cow::into_owned).collect()
+}
+
+/// Returns the lines besides the first one that a server may read for the header `name`. They are
+/// empty unless `message` is the request.
+pub(crate) fn other_lines<'a>(
+    message: VariableId,
+    name: &HeaderName,
+    state: &'a FlowState,
+) -> Vec<Cow<'a, str>> {
+    let is_request = state.resolve(message) == VariableId::REQUEST;
+    // Browsers send each cookie in a line of its own over HTTP/2.
+    if !is_request || !guards_server(state) || is_list(name) || name == COOKIE {
+        return Vec::new();
+    }
+    let Some(request) = state.message(message) else {
+        return Vec::new();
+    };
+
+    let headers = &request.headers;
+    let other_spellings = headers
+        .iter()
+        .filter(|(other, _)| *other != name && is_same_variable(name, other))
+        .map(|(_, line)| line);
+    let lines = headers.get_all(name).iter().skip(1).chain(other_spellings);
+    lines
+        .map(|line| String::from_utf8_lossy(line.as_bytes()))
+        .collect()
+}
+
+/// Returns the headers that a policy may have copied into a variable whose value is `text`.
+fn possible_sources<'a>(
+    text: Option<&str>,
+    headers: &'a HeaderMap,
+    state: &'a FlowState,
+) -> Vec<&'a HeaderName> {
+    if let Some(text) = text {
+        return headers
+            .keys()
+            .filter(|name| is_first_value(text, &headers[*name]))
+            .collect();
+    }
+
+    // Null is the copy of a header that the request has in none of the proxy's spellings.
+    let named = || state.names().request_headers();
+    named()
+        .filter(|name| {
+            !named().any(|other| is_same_variable(name, other) && headers.contains_key(other))
+        })
+        .collect()
 }
 
 /// Returns all values that a server may read for the header `name`.
@@ -126,6 +175,12 @@ fn possible_values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Vec<Cow<'a,
     values
 }
 
+/// Whether a policy reads `text` from this line. It decodes and trims the line as
+/// `HttpMessage::header_values` does.
+fn is_first_value(text: &str, line: &HeaderValue) -> bool {
+    String::from_utf8_lossy(first_value(line)).trim() == text
+}
+
 /// Returns the part of a line that `request.header.NAME` would be.
 fn first_value(line: &HeaderValue) -> &[u8] {
     let mut values = line.as_bytes().split(|byte| *byte == b',');
@@ -141,4 +196,23 @@ fn is_same_variable(name: &HeaderName, other: &HeaderName) -> bool {
     let normalize = |letter| if letter == b'_' { b'-' } else { letter };
     let name = name.as_str().bytes().map(normalize);
     name.eq(other.as_str().bytes().map(normalize))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::message::HttpMessage;
+
+    #[test]
+    fn a_line_is_known_by_the_text_that_a_policy_reads_from_it() {
+        let name = HeaderName::from_static("x-role");
+        for line in [&b"\xff"[..], b"a\xc2\xa0", b" a\xff ,b", b""] {
+            let line = HeaderValue::from_bytes(line).unwrap();
+            let mut request = HttpMessage::request();
+            request.headers.append(&name, line.clone());
+
+            let copy = request.header_values(&name).next().unwrap();
+            assert!(is_first_value(&copy, &line), "{line:?}");
+        }
+    }
 }

@@ -322,18 +322,66 @@ fn a_key_on_a_header_holds_for_each_of_its_values() {
     );
 }
 
-#[test]
-fn a_key_on_the_copy_of_a_header_holds_for_each_of_its_values() {
-    let copy = "<AssignMessage name='A'><AssignVariable><Name>role</Name>\
-                <Ref>request.header.x-role</Ref></AssignVariable></AssignMessage>";
+const COPY_ROLE: &str = "<AssignMessage name='A'><AssignVariable><Name>role</Name>\
+                         <Ref>request.header.x-role</Ref></AssignVariable></AssignMessage>";
+
+/// Builds a proxy that runs `policy`, and then needs a key if the variable `role` is `admin`.
+fn with_key_for_admin(policy: &str) -> TestBundle {
     let flows = format!("<Flows><Flow><Condition>role = \"admin\"</Condition>{KEY}</Flow></Flows>");
-    let bundle = TestBundle::new(&[copy])
+    TestBundle::new(&[policy])
         .with_policies(&[VERIFY])
         .with_endpoint(&flows)
-        .in_environment("apiKeys: [{key: k}]");
+        .in_environment("apiKeys: [{key: k}]")
+}
 
-    assert_eq!(status(&bundle, "GET /p x-role a"), 200);
-    assert_eq!(status(&bundle, "GET /p x-role a x-role admin"), 400);
+#[test]
+fn a_key_on_the_copy_of_a_header_holds_for_each_of_its_values() {
+    let bundle = with_key_for_admin(COPY_ROLE);
+    for (request, expected) in [
+        ("GET /p", 200),
+        ("GET /p x-role a", 200),
+        ("GET /p x_other admin", 200),
+        ("GET /p x-role admin", 401),
+        ("GET /p x-role a x-role admin", 400),
+        ("GET /p x-role a\u{a0} x-role admin", 400),
+        ("GET /p x_role admin", 400),
+    ] {
+        assert_eq!(status(&bundle, request), expected, "{request}");
+    }
+}
+
+#[test]
+fn a_key_on_a_part_of_a_header_holds_for_each_of_its_lines() {
+    for (element, name) in [("Header", "x-role"), ("Variable", "request.header.x-role")] {
+        let bundle = with_key_for_admin(&format!(
+            "<ExtractVariables name='E'><{element} name='{name}'>\
+             <Pattern>is={{role}}</Pattern></{element}></ExtractVariables>"
+        ));
+        for (request, expected) in [
+            ("GET /p", 200),
+            ("GET /p x-role is=a,b", 200),
+            ("GET /p x-role is=a x-role is=a", 200),
+            ("GET /p x-role is=admin", 401),
+            ("GET /p x-role is=a x-role is=admin", 400),
+            ("GET /p x-role is=a,b x-role is=admin", 400),
+            ("GET /p x-role other x-role is=admin", 400),
+            ("GET /p x_role is=admin", 400),
+        ] {
+            assert_eq!(status(&bundle, request), expected, "{element}: {request}");
+        }
+    }
+}
+
+#[test]
+fn lines_of_cookies_and_lines_that_no_check_depends_on_may_differ() {
+    for (header, variable) in [("cookie", "role"), ("x-tag", "unread")] {
+        let bundle = with_key_for_admin(&format!(
+            "<ExtractVariables name='E'><Header name='{header}'>\
+             <Pattern>is={{{variable}}}</Pattern></Header></ExtractVariables>"
+        ));
+        let request = format!("GET /p {header} is=a {header} theme=dark");
+        assert_eq!(status(&bundle, &request), 200, "{request}");
+    }
 }
 
 #[test]

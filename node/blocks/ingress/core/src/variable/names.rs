@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 
 use super::FlowValue;
 use super::context::{self, ContextReader};
@@ -313,6 +313,19 @@ impl VariableNames {
             .iter()
             .map(|entry| &*entry.name)
             .filter(move |name| name.starts_with(prefix))
+    }
+
+    /// Returns the headers that the proxy names as a part of `request` or `message`.
+    pub(crate) fn request_headers(&self) -> impl Iterator<Item = &HeaderName> {
+        self.entries.iter().filter_map(|entry| {
+            if let Some((VariableId::REQUEST | VariableId::MESSAGE, MessagePart::Header(name, _))) =
+                &entry.part
+            {
+                Some(name)
+            } else {
+                None
+            }
+        })
     }
 
     pub(crate) fn len(&self) -> usize {

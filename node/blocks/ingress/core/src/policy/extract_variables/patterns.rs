@@ -1,16 +1,20 @@
 //! Extracts values with the `<Pattern>` elements of a path, header, parameter or variable.
 //!
 //! Access checks may depend on these values. So a request is refused if they differ between the
-//! readings of its path: the ways in which a server might interpret it (see `path_readings`).
+//! readings of its path: the ways in which a server might interpret it (see `path_readings`). The
+//! same holds for the lines of a repeated header.
+
+use std::borrow::Cow;
 
 use callboard_policy::path_readings::{self, AmbiguousPath};
 use http::header::HeaderName;
 
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
-use crate::condition::AmbiguousPart;
+use crate::condition::{AmbiguousPart, UndecidedCondition, other_lines};
 use crate::extract::pattern::TextPattern;
 use crate::message::{HttpMessage, pairs};
+use crate::variable::part::{MessagePart, ValuePick};
 use crate::variable::{FlowState, VariableId, VariableUse};
 
 /// The text that patterns are matched against. The indexes of repeated fields start at 1.
@@ -36,17 +40,24 @@ pub(super) struct TextPatterns {
 impl TextPatterns {
     /// Matches the patterns against the source, and returns the captured values.
     ///
-    /// Fails if a server could interpret the client's path so that a variable gets a different
-    /// value. A value that is itself ambiguous is checked where it is used.
+    /// Fails if a server could interpret the client's path or a repeated header so that a variable
+    /// gets a different value. A value that is itself ambiguous is checked where it is used.
     pub(super) fn find(
         &self,
         message: VariableId,
         state: &FlowState,
-    ) -> Result<Vec<(VariableId, String)>, AmbiguousPath> {
-        let Some(text) = self.source.text(message, state) else {
-            return Ok(Vec::new());
+    ) -> Result<Vec<(VariableId, String)>, UndecidedCondition> {
+        let text = self.source.text(message, state);
+        let captured = text
+            .as_ref()
+            .map(|text| self.captures(text))
+            .unwrap_or_default();
+        if self.differs_in_other_line(&captured, message, state) {
+            return Err(UndecidedCondition::Readings);
+        }
+        let Some(text) = text else {
+            return Ok(captured);
         };
-        let captured = self.captures(&text);
 
         if let Some(path) = &state.facts.unclear_path {
             let matches_captured = |(variable, value): &(VariableId, String)| {
@@ -62,7 +73,7 @@ impl TextPatterns {
 
         if self.source.is_path(&text, state) && !state.facts.is_error {
             if self.misses_variable(&text, &captured, state) {
-                return Err(AmbiguousPath);
+                return Err(AmbiguousPath.into());
             }
             if let Some(path) = &state.facts.unclear_path {
                 path.check(&text, |reading| {
@@ -72,6 +83,24 @@ impl TextPatterns {
         }
 
         Ok(captured)
+    }
+
+    /// Returns whether another line of a repeated header would change a variable that a check may
+    /// depend on. A condition cannot see this, because a captured part does not show its source.
+    fn differs_in_other_line(
+        &self,
+        captured: &[(VariableId, String)],
+        message: VariableId,
+        state: &FlowState,
+    ) -> bool {
+        let is_checked = |(variable, _): &&(VariableId, String)| state.names().may_check(*variable);
+        self.source.other_lines(message, state).iter().any(|line| {
+            let other = self.captures(line);
+            other
+                .iter()
+                .filter(is_checked)
+                .ne(captured.iter().filter(is_checked))
+        })
     }
 
     /// Returns whether a variable that a check may depend on stays unset only because of the path's
@@ -132,6 +161,24 @@ impl TextSource {
             Self::Path => true,
             Self::Variable(variable) => AmbiguousPart::Path.matches(*variable, text, state),
             Self::Header(..) | Self::HeaderValues(_) | Self::Query(..) | Self::Form(..) => false,
+        }
+    }
+
+    /// Returns the further lines of the header, if this is its first line or its first value.
+    fn other_lines<'a>(&self, message: VariableId, state: &'a FlowState) -> Vec<Cow<'a, str>> {
+        match self {
+            Self::Header(name, None) => other_lines(message, name, state),
+            Self::Variable(variable) => match &state.names().entry(*variable).part {
+                Some((message, MessagePart::Header(name, ValuePick::First))) => {
+                    other_lines(*message, name, state)
+                }
+                Some(_) | None => Vec::new(),
+            },
+            Self::Path
+            | Self::Header(_, Some(_))
+            | Self::HeaderValues(_)
+            | Self::Query(..)
+            | Self::Form(..) => Vec::new(),
         }
     }
 
