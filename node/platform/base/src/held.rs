@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use callboard_util::work::OverBudget;
 
-/// The size up to which a request body is never refused, so that logins and heartbeats get through
-/// a flood. The limits on concurrent requests bound the memory of such bodies.
+/// The size up to which a request body may exceed the share of its origin, so that logins and
+/// heartbeats get through a flood. External clients can overdraw by a quarter of the limit.
 pub const SMALL_BODY: u64 = 16 << 10;
 
 /// The default limit is the memory divided by this number, and at most [`MAX_DEFAULT_LIMIT`].
@@ -76,6 +76,8 @@ pub struct HeldMemory {
     pool: &'static BodyMemory,
     origin: BodyOrigin,
     bytes: AtomicU64,
+    /// This body's part of the pool's overdraft.
+    overdraft: AtomicU64,
 }
 
 impl HeldMemory {
@@ -142,6 +144,7 @@ impl HeldMemory {
             pool,
             origin,
             bytes: AtomicU64::new(0),
+            overdraft: AtomicU64::new(0),
         }
     }
 
@@ -159,15 +162,16 @@ impl HeldMemory {
     ///
     /// # Errors
     ///
-    /// The same as for [`HeldMemory::for_body`]. The reader must then drop what it has, because the
-    /// reservation is released in the same step. Otherwise bodies that arrive together could all be
-    /// refused for each other's parts.
+    /// The same as for [`HeldMemory::for_body`], but see [`SMALL_BODY`]. The reader must then drop
+    /// what it has, because a larger body's reservation is released in the same step. Otherwise
+    /// bodies that arrive together could all be refused for each other's parts.
     pub fn receive(&self, bytes: u64) -> Result<(), BodyMemoryFull> {
         let reserved = self.bytes();
         let additional = bytes.saturating_sub(reserved);
         if bytes <= SMALL_BODY {
-            self.grow_without_limit(additional);
-            return Ok(());
+            return self
+                .grow_by(additional)
+                .or_else(|_full| self.overdraw(additional));
         }
 
         let capacity = self.pool.capacity(self.origin, bytes);
@@ -238,6 +242,26 @@ impl HeldMemory {
         Ok(())
     }
 
+    /// Grows a small body beyond the share of its origin.
+    ///
+    /// The overdraft has its own counter, so that unread responses cannot use it up. The node's own
+    /// small bodies are bounded only by the limits on concurrent requests.
+    fn overdraw(&self, additional: u64) -> Result<(), BodyMemoryFull> {
+        if self.origin == BodyOrigin::External {
+            let ceiling = max_overdraft(self.pool.limit.load(Ordering::Relaxed));
+            self.pool
+                .overdraft
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| {
+                    Some(held + additional).filter(|held| *held <= ceiling)
+                })
+                .map_err(|_held| BodyMemoryFull)?;
+            self.overdraft.fetch_add(additional, Ordering::Relaxed);
+        }
+
+        self.grow_without_limit(additional);
+        Ok(())
+    }
+
     fn grow_without_limit(&self, additional: u64) {
         self.counter().fetch_add(additional, Ordering::Relaxed);
         self.bytes.fetch_add(additional, Ordering::Relaxed);
@@ -254,6 +278,11 @@ impl HeldMemory {
 impl Drop for HeldMemory {
     fn drop(&mut self) {
         self.counter().fetch_sub(self.bytes(), Ordering::Relaxed);
+
+        let overdraft = *self.overdraft.get_mut();
+        if overdraft > 0 {
+            self.pool.overdraft.fetch_sub(overdraft, Ordering::Relaxed);
+        }
     }
 }
 
@@ -262,6 +291,8 @@ impl Drop for HeldMemory {
 struct BodyMemory {
     own: AtomicU64,
     external: AtomicU64,
+    /// The bytes of small external bodies that were accepted beyond the share.
+    overdraft: AtomicU64,
     limit: AtomicU64,
 }
 
@@ -270,6 +301,7 @@ impl BodyMemory {
         Self {
             own: AtomicU64::new(0),
             external: AtomicU64::new(0),
+            overdraft: AtomicU64::new(0),
             limit: AtomicU64::new(limit),
         }
     }
@@ -312,6 +344,11 @@ impl BodyOrigin {
 /// Returns the part of `limit` that large reservations leave to smaller ones.
 const fn headroom(limit: u64) -> u64 {
     limit / 16
+}
+
+/// Returns by how much the small bodies of external clients may exceed their share of `limit`.
+const fn max_overdraft(limit: u64) -> u64 {
+    limit / 4
 }
 
 /// A response that counts until nothing needs its bytes any more.
@@ -430,6 +467,27 @@ mod tests {
         let login = HeldMemory::in_pool(pool, External);
         assert_eq!(login.receive(SMALL_BODY), Ok(()));
         assert_eq!(login.receive(SMALL_BODY + 1), Err(BodyMemoryFull));
+    }
+
+    #[test]
+    fn small_external_bodies_have_a_ceiling_that_unread_responses_do_not_lower() {
+        let pool = pool(32 * MIB);
+        let receive_small_bodies = |origin| -> Vec<_> {
+            std::iter::repeat_with(|| HeldMemory::in_pool(pool, origin))
+                .take(10_000)
+                .take_while(|body| body.receive(SMALL_BODY).is_ok())
+                .collect()
+        };
+        assert_eq!(
+            receive_small_bodies(External).len() as u64,
+            32 * MIB / SMALL_BODY
+        );
+
+        let responses = HeldMemory::in_pool(pool, External);
+        responses.grow_without_limit(100 * MIB);
+        let flood = receive_small_bodies(External);
+        assert_eq!(flood.len() as u64, 8 * MIB / SMALL_BODY);
+        assert_eq!(receive_small_bodies(Own).len(), 10_000);
     }
 
     #[test]
