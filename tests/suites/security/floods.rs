@@ -10,6 +10,7 @@ use callboard_tests::nacos::{self, NacosClient};
 use callboard_tests::node::Setup;
 use callboard_tests::raw::{RawConnection, RawOutcome};
 use callboard_tests::registry;
+use callboard_tests::slots::Slot;
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
 use http::Method;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -315,6 +316,42 @@ async fn external_clients_that_fill_their_memory_leave_the_app_its_share_and_can
         (exposed.call_through_ingress().await == 200).then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_small_call_from_another_ingress_reaches_an_owner_whose_external_share_is_full() {
+    let _slot = Slot::for_cluster().await;
+    let app = App::hosting(&["Cat"]).await;
+    let routes = json!({ "routes": { "/cats": "actor:Cat" } });
+    let owner = IngressNode::start(&routes, |setup| {
+        setup
+            .app(&app)
+            .args(&["--max-body-size=1Mi", "--max-body-memory=2Mi"])
+    })
+    .await;
+    let join = format!("--join={}", owner.node.peer());
+    let gateway = IngressNode::start(&routes, |setup| setup.arg(join)).await;
+    let call = async |edge: &IngressNode, bytes| {
+        let request = edge.post("/cats/tom/feed").body(vec![b'x'; bytes]);
+        request.send().await.status
+    };
+    eventually(TIMEOUT, "the gateway reaches the actor", async || {
+        (call(&gateway, 20_000).await == 200).then_some(())
+    })
+    .await;
+
+    // These are small, so they take a little more than the share of 1.5 MiB.
+    let mut uploads = Vec::new();
+    for _ in 0..110 {
+        uploads.push(begin_upload(owner.address(), "/cats/tom/feed", 16_001, 16_000).await);
+    }
+    eventually(TIMEOUT, "the external share is full", async || {
+        (call(&owner, 20_000).await == 503).then_some(())
+    })
+    .await;
+
+    assert_ne!(call(&gateway, 20_000).await, 200);
+    assert_eq!(call(&gateway, 10).await, 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]

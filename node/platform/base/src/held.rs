@@ -102,6 +102,17 @@ impl HeldMemory {
         Ok(memory)
     }
 
+    /// Reserves memory for a request body that has arrived in one piece, as a forwarded call does.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`HeldMemory::receive`].
+    pub fn for_received_body(origin: BodyOrigin, bytes: u64) -> Result<Self, BodyMemoryFull> {
+        let memory = Self::new(origin);
+        memory.receive(bytes)?;
+        Ok(memory)
+    }
+
     /// Reserves memory for the head of an HTTP/2 request. Returns `None` if the head needs more
     /// than 16 KiB and such heads would exceed 64 MiB together.
     pub fn for_head(fields: usize, bytes: usize) -> Option<Self> {

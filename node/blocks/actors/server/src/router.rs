@@ -649,7 +649,7 @@ impl ActorRouter {
 
         // A turn may wait for long, so its body counts against this node's memory limit.
         let memory = if let ActorRequest::Turn(turn) = &request {
-            HeldMemory::for_body(body_origin(&turn.call.headers), length).map(Some)
+            HeldMemory::for_received_body(body_origin(&turn.call.headers), length).map(Some)
         } else {
             Ok(None)
         };
