@@ -294,10 +294,14 @@ async fn external_clients_that_fill_their_memory_leave_the_app_its_share_and_can
     let app = App::hosting(&["Cat"]).await;
     let exposed = ExposedNode::start(&app).await;
 
+    let publication = format!(
+        "/nacos/v1/cs/configs?accessToken={}",
+        exposed.log_in().await
+    );
     let mut uploads = Vec::new();
     for _ in 0..60 {
         for (port, path) in [
-            (exposed.nacos, "/nacos/v1/cs/configs"),
+            (exposed.nacos, publication.as_str()),
             (exposed.edge.address(), "/cats/tom/feed"),
         ] {
             uploads.push(begin_upload(port, path, 500_001, 500_000).await);
@@ -316,6 +320,38 @@ async fn external_clients_that_fill_their_memory_leave_the_app_its_share_and_can
         (exposed.call_through_ingress().await == 200).then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forms_of_nacos_without_a_login_fill_only_their_own_pool() {
+    const PATH: &str = "/nacos/v1/cs/configs";
+    raise_own_limit();
+    let app = App::hosting(&["Cat"]).await;
+    let exposed = ExposedNode::start(&app).await;
+    let token = exposed.log_in().await;
+    let form = format!(
+        "dataId=a&content={}&accessToken={token}",
+        "x".repeat(100_000)
+    );
+    let publish = async |path: &str| {
+        let publication = request(exposed.nacos, "POST", path).body(form.clone());
+        publication.send().await
+    };
+
+    let mut uploads = Vec::new();
+    for _ in 0..320 {
+        uploads.push(begin_upload(exposed.nacos, PATH, 90_001, 90_000).await);
+    }
+    eventually(TIMEOUT, "the pool of the forms is full", async || {
+        let response = publish(PATH).await;
+        response.text().contains("too much memory").then_some(())
+    })
+    .await;
+
+    assert_eq!(exposed.call_through_ingress().await, 200);
+    publish(&format!("{PATH}?accessToken={token}"))
+        .await
+        .expect(200);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -366,6 +402,7 @@ async fn a_large_body_is_read_only_after_a_login() {
         (exposed.console, "/do/call", 401),
         (exposed.nacos, "/nacos/v1/auth/login", 401),
         (exposed.nacos, "/nacos/v1/ns/instance", 403),
+        (exposed.nacos, "/nacos/v2/cs/config", 403),
         (exposed.nacos, services.as_str(), 401),
     ] {
         let mut upload = begin_upload(port, path, 100_000, 1).await;

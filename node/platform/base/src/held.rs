@@ -30,6 +30,10 @@ const LARGE_BODY: u64 = 1 << 20;
 /// The bodies of this process.
 static BODIES: BodyMemory = BodyMemory::new(u64::MAX);
 
+/// The large bodies that the node must read to find their token. They have a limit of their own, so
+/// that a client without an account cannot fill the share of the other external clients.
+static UNAUTHENTICATED_BODIES: BodyMemory = BodyMemory::new(32 << 20);
+
 /// The large heads of HTTP/2 requests. They have a limit of their own, because a client needs no
 /// token to send them.
 static HEADS: BodyMemory = BodyMemory::new(64 << 20);
@@ -89,6 +93,12 @@ impl HeldMemory {
     /// Creates an empty reservation that a body and its reader share.
     pub fn for_unread_body(origin: BodyOrigin) -> Arc<Self> {
         Arc::new(Self::new(origin))
+    }
+
+    /// Creates an empty reservation for a large body that may contain its sender's token. Such
+    /// bodies have 32 MiB together, apart from the limit of all others.
+    pub fn for_unauthenticated_body() -> Arc<Self> {
+        Arc::new(Self::in_pool(&UNAUTHENTICATED_BODIES, BodyOrigin::External))
     }
 
     /// Reserves memory for a body that the node already has.

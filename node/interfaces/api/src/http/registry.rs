@@ -23,6 +23,7 @@ use callboard_http::grpc::{Code, GrpcStatus};
 use callboard_http::server::{OpenGuard, RequestHandler, ResponseFuture, ServedResponse};
 use callboard_http::sites::{CrossSiteLinks, SiteRules};
 use callboard_registry_core::engine_ports::EnginePort;
+use callboard_registry_core::nacos::NacosEndpoint;
 use callboard_registry_core::{ErrorCode, HandlerResponse, RegistryRequest, refusal};
 use callboard_registry_server::{NacosConnection, RegistryAudience, ServiceRegistry};
 use http::header::UPGRADE;
@@ -262,7 +263,9 @@ pub async fn handle(
         return response;
     }
 
-    let mut response = match read_body(registry, &registry_request, body).await {
+    let (body, login_refusal) = admit_body(registry, &registry_request, body);
+    let _until_response = body.memory();
+    let mut response = match read_body(&registry_request, body, login_refusal).await {
         Ok(body) => {
             registry_request.body = body;
             registry.handle_request(registry_request).await
@@ -288,17 +291,37 @@ pub async fn handle(
     response.into_response()
 }
 
-/// Reads the body of `request`. It may be large only if the client has logged in, or if the
-/// registry has no accounts.
-async fn read_body(
+/// Decides by the head of `request` whether its body may be large, and returns the refusal if not.
+///
+/// It may if the client has logged in, or if the registry has no accounts. A form that may contain
+/// the token is read too, but its memory comes from a separate pool.
+fn admit_body(
     registry: &ServiceRegistry,
     request: &RegistryRequest,
     body: Body,
-) -> Result<Bytes, Box<HandlerResponse>> {
+) -> (Body, Option<HandlerResponse>) {
     let login_refusal = match body.known_length() {
         Some(length) if length <= SMALL_BODY => None,
         Some(_) | None => registry.login_refusal(request),
     };
+    let may_contain_token = login_refusal.is_some()
+        && NacosEndpoint::find(request).is_some_and(NacosEndpoint::may_have_token_in_large_form);
+    if !may_contain_token {
+        return (body, login_refusal);
+    }
+
+    match body.origin() {
+        BodyOrigin::Own => (body, None),
+        BodyOrigin::External => (body.counted(HeldMemory::for_unauthenticated_body()), None),
+    }
+}
+
+/// Reads the body of `request`. With a `login_refusal`, a large body gets that response.
+async fn read_body(
+    request: &RegistryRequest,
+    body: Body,
+    login_refusal: Option<HandlerResponse>,
+) -> Result<Bytes, Box<HandlerResponse>> {
     let limit = if login_refusal.is_some() {
         SMALL_BODY
     } else {

@@ -105,17 +105,22 @@ impl NacosEndpoint {
         })
     }
 
-    /// Checks the token in the head of a request. Publications and listeners pass without one,
-    /// because the clients of Nacos 1 put it anywhere into these forms.
+    /// Whether a large form may come without a token in the head. The clients of Nacos 1 put it
+    /// anywhere into their publications and listeners.
+    pub fn may_have_token_in_large_form(self) -> bool {
+        !self.is_wrapped
+            && matches!(
+                self.resource,
+                NacosResource::Config(Verb::Post) | NacosResource::Listener
+            )
+    }
+
+    /// Checks the token in the head of a request.
     pub(crate) fn check_login(
         self,
         request: &RegistryRequest,
         settings: &RegistrySettings,
     ) -> Result<(), NacosRefusal> {
-        if let NacosResource::Config(Verb::Post) | NacosResource::Listener = self.resource {
-            return Ok(());
-        }
-
         let parameters = NacosParameters::read(request)?;
         let login = NacosLogin {
             token: find_token(&parameters, request).and_then(|token| token.parse().ok()),

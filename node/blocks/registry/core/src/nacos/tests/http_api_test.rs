@@ -471,3 +471,24 @@ fn the_cache_of_logins_allows_no_second_guess() {
         [true, false, false]
     );
 }
+
+#[test]
+fn only_publications_and_listeners_of_version_1_may_have_their_token_in_a_large_form() {
+    let mut client = MessageSender::default();
+    client.http.registry = MemoryRegistry::default().with_root(PASSWORD, 0);
+
+    for (line, expected) in [
+        ("POST v1/cs/configs", true),
+        ("POST v1/cs/configs/listener", true),
+        ("POST v2/cs/config", false),
+        ("DELETE v1/cs/configs", false),
+        ("POST v1/ns/instance", false),
+    ] {
+        let head = client.http_request(line, "");
+        let endpoint = NacosEndpoint::find(&head).unwrap();
+        assert_eq!(endpoint.may_have_token_in_large_form(), expected, "{line}");
+
+        let login = crate::check_login(&head, &client.http.registry.settings);
+        assert!(login.is_err(), "{line}");
+    }
+}
