@@ -192,6 +192,12 @@ impl Default for Session {
 }
 
 impl Session {
+    /// Creates a session that sends all its requests over one connection of HTTP/2.
+    pub fn h2() -> Self {
+        let h2 = true;
+        Self(client(h2, usize::MAX))
+    }
+
     /// Sends the request on a pooled connection and reads the whole response.
     pub async fn send(&self, request: TestRequest) -> Result<TestResponse, Error> {
         request.send_with(&self.0).await

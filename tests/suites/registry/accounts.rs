@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use callboard_tests::http::Session;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::registry::path;
 use callboard_tests::slots::Slot;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use serde_json::json;
-use tokio::task::JoinSet;
 
 use crate::recorded::{ROOT_PASSWORD, with_accounts};
 
@@ -110,23 +111,41 @@ async fn wrong_passwords_lock_out_only_the_client_behind_the_proxy_that_sent_the
 async fn a_flood_of_invented_names_fails_no_login_of_another_client() {
     /// More than the node can hash while a login waits.
     const FLOOD: usize = 2_000;
+    const HONEST_LOGINS: usize = 10;
     let node = with_accounts(Setup::new("registry"))
         .arg("--registry-proxies=1")
         .ready()
         .await;
 
-    let mut flood: JoinSet<_> = (0..FLOOD)
-        .map(|number| {
-            node.post("/v4/token")
-                .json(&json!({"name": format!("user-{number}"), "password": "Wrong_pwd_1"}))
-                .header("x-forwarded-for", "10.0.0.1")
-                .h2()
-                .try_send()
-        })
-        .collect();
-    flood.join_next().await;
+    // Each response makes room for the next request, so the flood lasts as long as the test.
+    let session = Session::h2();
+    let requests = stream::iter(0..).map(|number: u64| {
+        let login = node
+            .post("/v4/token")
+            .json(&json!({"name": format!("user-{number}"), "password": "Wrong_pwd_1"}));
+        session.send(login.header("x-forwarded-for", "10.0.0.1"))
+    });
+    let mut flood = requests
+        .buffer_unordered(FLOOD)
+        .map(|response| response.expect("the flood gets responses"));
+    flood.next().await.expect("a response").expect(401);
 
-    for _ in 0..10 {
-        assert_eq!(login(&node, "10.0.0.2", ROOT_PASSWORD).await, 200);
+    let honest_logins = async {
+        for _ in 0..HONEST_LOGINS {
+            assert_eq!(login(&node, "10.0.0.2", ROOT_PASSWORD).await, 200);
+        }
+    };
+    let responses: Vec<_> = flood.take_until(honest_logins).collect().await;
+
+    // The two clients have taken turns. The rest of the flood waits, or has waited for too long.
+    let (refused, timed_out): (Vec<_>, Vec<_>) = responses
+        .iter()
+        .partition(|response| response.status == 401);
+    assert!(refused.len() >= HONEST_LOGINS, "{}", refused.len());
+    for response in timed_out {
+        assert!(
+            response.text().contains("too many passwords"),
+            "{response:?}"
+        );
     }
 }
