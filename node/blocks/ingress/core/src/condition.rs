@@ -25,6 +25,7 @@ pub use error::InvalidCondition;
 pub(crate) use header_values::other_lines;
 pub(crate) use matcher::ValueMatcher;
 pub use parse::{ConditionPrecedence, ParsedCondition, parse};
+use readings::guards_server;
 pub(crate) use readings::{AmbiguousPart, RequestReadings};
 
 /// Why a condition is neither true nor false. The request fails, because either guess could skip a
@@ -227,12 +228,6 @@ pub(crate) fn first_applying<'a, T>(
 
     found.sort_by_key(|(_, readings)| !readings.has_sent());
     Ok(found)
-}
-
-/// Whether a step can still keep the request from a server: not after a fault, and not after the
-/// response. Only then do readings matter.
-fn guards_server(state: &FlowState) -> bool {
-    !state.facts.is_error && state.facts.sent_at == 0
 }
 
 /// Returns the readings in which any part holds. If these are all, it does not matter that another

@@ -7,8 +7,8 @@
 use callboard_policy::path_readings::fold_case;
 use callboard_util::work::{INLINE_BYTES, OverBudget, WorkBudget};
 
-use super::readings::{AmbiguousPart, RequestReadings};
-use super::{CompareOperator, ConditionOperand, UndecidedCondition, ValueMatcher, guards_server};
+use super::readings::{AmbiguousPart, RequestReadings, guards_server};
+use super::{CompareOperator, ConditionOperand, UndecidedCondition, ValueMatcher};
 use crate::extract::java_regex::pay_for_pattern;
 use crate::message::host::host_name;
 use crate::variable::{FlowState, FlowValue, VariableId};

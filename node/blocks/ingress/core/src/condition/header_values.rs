@@ -9,8 +9,7 @@ use std::borrow::Cow;
 use http::header::COOKIE;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use super::guards_server;
-use super::readings::is_policy_variable;
+use super::readings::{guards_server, is_policy_variable};
 use crate::variable::part::{MessagePart, ValuePick};
 use crate::variable::{FlowState, FlowValue, VariableId};
 

@@ -178,6 +178,12 @@ impl AmbiguousPart {
     }
 }
 
+/// Whether a step can still keep the request from a server: not after a fault, and not after the
+/// response. Only then do readings matter.
+pub(super) fn guards_server(state: &FlowState) -> bool {
+    !state.facts.is_error && state.facts.sent_at == 0
+}
+
 /// Whether only policies give the variable its value.
 pub(super) fn is_policy_variable(variable: VariableId, state: &FlowState) -> bool {
     let entry = state.names().entry(variable);
