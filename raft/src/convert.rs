@@ -101,6 +101,8 @@ records! { disk {
     MetaGroupRow: "meta group row",
     KeysRow: "keys row",
     ProtocolRow: "protocol row",
+    EnrolmentTokenRow: "enrolment token row",
+    RevokedRow: "revoked row",
     MetaCopy: "meta copy",
     MetaCommand: "meta command",
     SnapshotChunk: "snapshot chunk",

@@ -106,6 +106,7 @@ pub fn node_record() -> NodeRecord {
         protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
+        gateway: None,
     }
 }
 

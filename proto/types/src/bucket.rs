@@ -26,6 +26,8 @@ pub const MAPS_STORE: &str = "@keyValueMaps";
 /// The store of what flows of the ingress put into caches, such as logins. No component can have
 /// this name.
 pub const CACHES_STORE: &str = "@caches";
+/// The store of the marks that `callboard import` leaves. No component can have this name.
+pub const IMPORTS_STORE: &str = "@imports";
 /// The first character of the names of the node's own stores.
 pub const RESERVED_STORE_PREFIX: char = '@';
 

@@ -107,6 +107,11 @@ random_id!(
     /// with a different id.
     ClusterId, u128, "32"
 );
+random_id!(
+    /// The proof with which gateways enrol: a pod, or an enrolment token. The id is a hash of the
+    /// proof, and is not secret.
+    ProofId, u64, "16"
+);
 
 /// The identity of an actor: (namespace, type, id). Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -4,8 +4,8 @@
 //! an [`Epoch`] has no arithmetic but "the next one"; an [`ErrorClass`] says what may have
 //! happened. This crate must stay small: a type that only one crate needs belongs to that crate.
 //!
-//! `ids`, `epoch` and `reentrancy` have identities and tokens, and `partition` maps keys to
-//! partitions. `bucket`, `topic`, `idempotency` and `reserved` say how data other than actors is
+//! `ids`, `gateway`, `epoch` and `reentrancy` have identities and tokens, and `partition` maps keys
+//! to partitions. `bucket`, `topic`, `idempotency` and `reserved` say how data other than actors is
 //! stored under actor keys. The rest are small values: times, delays, error classes, policies,
 //! quotas and topic wildcards.
 //!
@@ -23,6 +23,7 @@ mod backoff;
 pub mod bucket;
 mod epoch;
 mod error;
+mod gateway;
 mod idempotency;
 mod ids;
 mod partition;
@@ -37,8 +38,9 @@ mod wildcards;
 pub use backoff::Backoff;
 pub use epoch::{Activation, AncestorEpoch, Epoch, FencingToken, WriteNumber};
 pub use error::ErrorClass;
+pub use gateway::{GatewayIdentity, GatewayRole, UnknownGatewayRole};
 pub use idempotency::{idempotency_storage_key, is_actor_idempotency_namespace, target_namespace};
-pub use ids::{ActorKey, ClusterId, GroupId, NodeId, PartitionId, ReplicaId};
+pub use ids::{ActorKey, ClusterId, GroupId, NodeId, PartitionId, ProofId, ReplicaId};
 pub use partition::{HASH_VERSION, HashRange, MAX_PARTITIONS, PartitionMap, key_hash};
 pub use policy::FailurePolicy;
 pub use reentrancy::ReentrancyId;

@@ -11,7 +11,7 @@ pub const MAX_OPS: usize = 10_000;
 /// The maximum size of a command, keys and values together.
 pub const MAX_COMMAND_BYTES: usize = 16 << 20;
 /// The maximum size of an actor's namespace, in UTF-8 like all texts here.
-pub(crate) const MAX_NAMESPACE_BYTES: usize = 256;
+pub const MAX_NAMESPACE_BYTES: usize = 256;
 /// The maximum size of an actor type's name.
 pub(crate) const MAX_ACTOR_TYPE_BYTES: usize = 1_024;
 /// The maximum size of an actor's id.
@@ -71,8 +71,20 @@ pub const MAX_NODES: usize = 4_096;
 pub const REPLICA_IDS_SKIPPED_BY_RECOVERY: u64 = 1 << 20;
 /// The maximum number of actor types registered in the whole cluster.
 pub const MAX_TYPES: usize = 65_536;
+/// The maximum number of actor types in one namespace.
+pub const MAX_NAMESPACE_TYPES: usize = MAX_TYPES / 4;
+/// The maximum total length of the names of one namespace's actor types and their apps, in bytes.
+pub const MAX_NAMESPACE_TYPE_BYTES: usize = 2 << 20;
+/// The maximum number of registered gateways that have enrolled in one namespace.
+pub const MAX_NAMESPACE_GATEWAYS: usize = MAX_NODES / 4 * 3;
+/// The maximum number of registered gateways that have enrolled. The rest stays for full members.
+pub const MAX_ENROLLED_GATEWAYS: usize = MAX_NODES - 128;
+/// The maximum number of enrolment tokens that have not expired.
+pub const MAX_ENROLMENT_TOKENS: usize = 16_384;
+/// The number of revoked proofs that the cluster remembers. Further ones replace the oldest.
+pub const MAX_REVOKED_PROOFS: usize = 16_384;
 /// The maximum size of the names of clusters, nodes, zones and apps.
-pub(crate) const MAX_META_NAME_BYTES: usize = 256;
+pub const MAX_META_NAME_BYTES: usize = 256;
 /// The maximum host lease and the maximum clock offset, in milliseconds.
 pub(crate) const MAX_SETTING_MS: u64 = 3_600_000;
 

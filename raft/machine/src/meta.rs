@@ -7,7 +7,7 @@
 //!
 //! `state` has the data, and `row` its stored form. `command` lists the changes, which `apply` and,
 //! for partition splits, `split` carry out. `protocol` tracks which version of the formats the
-//! cluster uses.
+//! cluster uses. `gateways` limits what an enrolled gateway proposes and reads.
 //!
 //! Deliberately absent: which nodes are up and where (a hint from gossip), which node owns a
 //! partition (in the partition's own log), and the choice of a placement (this group only commits
@@ -15,6 +15,7 @@
 
 mod apply;
 mod command;
+mod gateways;
 mod protocol;
 mod row;
 mod split;
@@ -24,9 +25,10 @@ mod state;
 mod apply_test;
 
 pub use command::{FIRST_META_REPLICA, MetaCommand, MetaRejection, MetaResponse};
+pub use gateways::MetaRedaction;
 pub use protocol::{LATEST_PROTOCOL, OLDEST_PROTOCOL};
 pub use row::{MetaKey, MetaRow};
 pub use state::{
-    ClusterSecret, ClusterSecrets, ClusterSettings, MetaState, NodeRecord, OperatorSecret,
-    PartitionRecord, ReplicaPlacement, StoredRole,
+    ClusterSecret, ClusterSecrets, ClusterSettings, EnrolmentToken, MetaState, NodeRecord,
+    OperatorSecret, PartitionRecord, ReplicaPlacement, StoredRole,
 };

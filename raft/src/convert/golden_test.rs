@@ -107,6 +107,7 @@ fn node() -> NodeRecord {
         protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
+        gateway: None,
     }
 }
 
@@ -495,6 +496,60 @@ fn the_records_of_a_finished_upgrade_keep_their_bytes() {
 }
 
 #[test]
+fn the_records_of_enrolment_keep_their_bytes() {
+    let proof = callboard_types::ProofId(3);
+    let now = Timestamp(5);
+    let token = callboard_machine::meta::EnrolmentToken {
+        role: callboard_types::GatewayRole::Ingress,
+        namespace: "n".to_owned(),
+        app_id: "a".to_owned(),
+        hash: [0xee; 32],
+        expires_at: now,
+    };
+    let token_bytes = format!(
+        "0a11080112016e1a01612103000000000000001220{}190500000000000000",
+        "ee".repeat(32)
+    );
+
+    let add = MetaCommand::AddEnrolmentToken {
+        proof,
+        token: token.clone(),
+        now,
+    };
+    let revoke = MetaCommand::Revoke {
+        proofs: vec![proof],
+        now,
+    };
+    for (command, bytes) in [
+        (add, format!("018a01490a3e{token_bytes}110500000000000000")),
+        (
+            revoke,
+            "019201130a080300000000000000110500000000000000".to_owned(),
+        ),
+    ] {
+        assert_eq!(hex(&command.encode()), bytes);
+        assert_eq!(MetaCommand::decode(&command.encode()).unwrap(), command);
+    }
+
+    for (row, expected_table, bytes) in [
+        (
+            MetaRow::EnrolmentToken(proof, token),
+            8,
+            format!("01{token_bytes}"),
+        ),
+        (
+            MetaRow::Revoked(proof, now),
+            9,
+            "01090300000000000000110500000000000000".to_owned(),
+        ),
+    ] {
+        let (table, _, value) = encode_meta_row(&row);
+        assert_eq!((table, hex(&value)), (expected_table, bytes));
+        assert_eq!(decode_meta_row(table, &value).unwrap(), row);
+    }
+}
+
+#[test]
 fn a_change_of_the_number_of_replicas_keeps_its_bytes() {
     let mut records = Records::default();
     records.add("set replicas", &MetaCommand::SetReplicas { replicas: 5 });
@@ -585,11 +640,11 @@ fn a_record_without_what_it_needs_is_refused() {
     assert!(LastWrite::decode(&empty).is_err());
     assert!(StoredMembership::decode(&empty).is_err());
     assert!(
-        [1, 2, 3, 5, 6]
+        [1, 2, 3, 5, 6, 8]
             .into_iter()
             .all(|table| decode_meta_row(table, &empty).is_err())
     );
-    assert!(decode_meta_row(9, &empty).is_err());
+    assert!(decode_meta_row(10, &empty).is_err());
 }
 
 proptest! {

@@ -4,11 +4,14 @@ mod row;
 
 use bytes::Bytes;
 use callboard_machine::meta::{
-    ClusterSecret, ClusterSettings, MetaCommand, NodeRecord, OperatorSecret, PartitionRecord,
-    ReplicaPlacement, StoredRole,
+    ClusterSecret, ClusterSettings, EnrolmentToken, MetaCommand, NodeRecord, OperatorSecret,
+    PartitionRecord, ReplicaPlacement, StoredRole,
 };
 use callboard_proto::disk;
-use callboard_types::{ClusterId, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
+use callboard_types::{
+    ClusterId, GatewayIdentity, GatewayRole, GroupId, NodeId, PartitionId, ProofId, ReplicaId,
+    Timestamp,
+};
 
 pub use self::row::{decode_row, encode_key, encode_row};
 use super::{FromDisk, Invalid, ReadAs, ToDisk, required, stores};
@@ -100,6 +103,63 @@ impl FromDisk<disk::Settings> for ClusterSettings {
     }
 }
 
+impl ToDisk<disk::GatewayIdentity> for GatewayIdentity {
+    fn to_disk(&self) -> disk::GatewayIdentity {
+        disk::GatewayIdentity {
+            is_ingress: self.is_ingress(),
+            namespace: self.namespace.clone(),
+            app_id: self.app_id.clone(),
+            proof: self.proof.0,
+        }
+    }
+}
+
+impl FromDisk<disk::GatewayIdentity> for GatewayIdentity {
+    fn from_disk(stored: disk::GatewayIdentity) -> Result<Self, Invalid> {
+        let role = if stored.is_ingress {
+            GatewayRole::Ingress
+        } else {
+            GatewayRole::Sidecar
+        };
+
+        Ok(Self {
+            role,
+            namespace: stored.namespace,
+            app_id: stored.app_id,
+            proof: ProofId(stored.proof),
+        })
+    }
+}
+
+fn token_to_disk(proof: ProofId, token: &EnrolmentToken) -> disk::EnrolmentTokenRow {
+    let identity = GatewayIdentity {
+        role: token.role,
+        namespace: token.namespace.clone(),
+        app_id: token.app_id.clone(),
+        proof,
+    };
+
+    disk::EnrolmentTokenRow {
+        identity: Some(identity.to_disk()),
+        hash: Bytes::copy_from_slice(&token.hash),
+        expires_at: token.expires_at.as_micros(),
+    }
+}
+
+fn token_from_disk(row: disk::EnrolmentTokenRow) -> Result<(ProofId, EnrolmentToken), Invalid> {
+    let identity: GatewayIdentity = required("identity", row.identity)?.read()?;
+    let ClusterSecret(hash) = secret_from_disk(&row.hash)?;
+
+    let token = EnrolmentToken {
+        role: identity.role,
+        namespace: identity.namespace,
+        app_id: identity.app_id,
+        hash,
+        expires_at: Timestamp::from_micros(row.expires_at),
+    };
+    Ok((identity.proof, token))
+}
+
 impl ToDisk<disk::NodeRecord> for NodeRecord {
     fn to_disk(&self) -> disk::NodeRecord {
         let role = match self.role {
@@ -119,6 +179,7 @@ impl ToDisk<disk::NodeRecord> for NodeRecord {
             protocol: self.protocol,
             wants_name_owners: self.wants_name_owners,
             operator_secret: self.operator_secret.as_ref().map(ToDisk::to_disk),
+            gateway: self.gateway.as_ref().map(ToDisk::to_disk),
         }
     }
 }
@@ -147,6 +208,7 @@ impl FromDisk<disk::NodeRecord> for NodeRecord {
             protocol,
             operator_secret,
             wants_name_owners,
+            gateway,
         } = record;
         let operator_secret = operator_secret.map(OperatorSecret::from_disk).transpose()?;
 
@@ -161,6 +223,7 @@ impl FromDisk<disk::NodeRecord> for NodeRecord {
             protocol,
             operator_secret,
             wants_name_owners,
+            gateway: gateway.map(GatewayIdentity::from_disk).transpose()?,
         })
     }
 }
@@ -311,6 +374,16 @@ impl ToDisk<disk::MetaCommand> for MetaCommand {
                 current: secret_to_disk(current),
                 token: token.as_ref().map(secret_to_disk),
             }),
+            MetaCommand::AddEnrolmentToken { proof, token, now } => {
+                Out::AddEnrolmentToken(disk::AddEnrolmentToken {
+                    token: Some(token_to_disk(*proof, token)),
+                    now: now.as_micros(),
+                })
+            }
+            MetaCommand::Revoke { proofs, now } => Out::Revoke(disk::Revoke {
+                proofs: proofs.iter().map(|proof| proof.0).collect(),
+                now: now.as_micros(),
+            }),
         };
 
         disk::MetaCommand {
@@ -384,6 +457,15 @@ impl FromDisk<disk::MetaCommand> for MetaCommand {
                 version: set.version,
                 current: secret_from_disk(&set.current)?,
                 token: set.token.as_ref().map(secret_from_disk).transpose()?,
+            },
+            In::AddEnrolmentToken(add) => {
+                let (proof, token) = token_from_disk(required("token", add.token)?)?;
+                let now = Timestamp::from_micros(add.now);
+                MetaCommand::AddEnrolmentToken { proof, token, now }
+            }
+            In::Revoke(revoke) => MetaCommand::Revoke {
+                proofs: revoke.proofs.into_iter().map(ProofId).collect(),
+                now: Timestamp::from_micros(revoke.now),
             },
         })
     }

@@ -174,10 +174,7 @@ async fn a_reader_finds_shards_events_groups_and_marks_and_a_backup_sees_a_trim(
         [Some(160), None]
     );
     let record = reader.groups("default", "pubsub").unwrap().remove(0);
-    assert_eq!(
-        reader.all_groups().unwrap(),
-        [(orders.topic.clone(), record)]
-    );
+    assert_eq!(record.topic, *orders.topic.name);
 
     let commands = groups
         .backup_commands(PartitionId(0), begin, u64::MAX)

@@ -31,7 +31,9 @@ pub use app::{AppConfig, AppProtocol, HealthCheck};
 pub use forwarding::{FORWARDING_HINT, ForwardingConfig, qualified_app_id};
 pub use ports::{PortChoice, PortConfig, PortPurpose, all_interfaces, loopback};
 pub use registry::{AccountsConfig, RegistryConfig, RegistryScope};
-pub use tls::{CertificateFiles, MtlsConfig, ServerCertificate};
+pub use tls::{
+    CertificateFiles, EnrolmentConfig, IssuerConfig, MtlsConfig, ProofSource, ServerCertificate,
+};
 
 /// All settings of a node.
 #[derive(Debug, Clone)]
@@ -218,6 +220,11 @@ impl Config {
         self.app.is_some() || self.role == Some(NodeRole::Gateway)
     }
 
+    /// Returns the role of this node if it is an enrolled gateway, and `None` for a full member.
+    pub fn enrolled_role(&self) -> Option<callboard_types::GatewayRole> {
+        self.mtls.enrolment.as_ref().map(|enrolment| enrolment.role)
+    }
+
     /// Whether operators must present a token because of this node: other machines can reach it, or
     /// its user has set a token or mTLS.
     pub fn wants_operator_token(&self) -> bool {
@@ -226,7 +233,7 @@ impl Config {
             .any(|purpose| self.is_reachable(purpose))
             || self.api_token.is_some()
             || self.requires_bearer
-            || self.mtls != MtlsConfig::default()
+            || self.mtls.is_wanted()
     }
 
     /// Returns the settings of `callboard run --app-id <app_id>` without other flags, and with an
@@ -291,8 +298,12 @@ impl Config {
 pub const DEFAULT_NAMESPACE: &str = "default";
 /// The Dapr version whose interface a node implements. Dapr's SDKs, launchers and editors query it.
 pub const DAPR_VERSION: &str = "1.16.0";
+/// The app id that the HTTP ingress of a node uses when it calls apps.
+pub const INGRESS_APP: &str = "ingress";
 /// The beginning of every value of `--join-token`.
 pub const JOIN_TOKEN_PREFIX: &str = "callboard-join-";
+/// The beginning of every value of `--enrolment-token`.
+pub const ENROLMENT_TOKEN_PREFIX: &str = "callboard-gateway-";
 /// The cluster's name without `--cluster`.
 pub const DEFAULT_CLUSTER: &str = "default";
 /// The app id of a node without an app.

@@ -19,6 +19,7 @@
 //!
 //! - `node`: the node's id.
 //! - `join-token`: admits other nodes to a cluster with mTLS.
+//! - `gateway-key` and `gateway-certificate`: what an enrolled gateway has in place of these two.
 //! - `operator-token` and `reader-token`: the tokens of a storage node for commands.
 //! - `opened`: the actors whose instances the app may still hold.
 //! - `handlers`: the actors whose handlers the app may still run.

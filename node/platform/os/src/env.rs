@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 /// The variables with secrets that the app of a node must not get.
-pub const NODE_SECRETS: [&str; 6] = [
+pub const NODE_SECRETS: [&str; 7] = [
     "CALLBOARD_JOIN_TOKEN",
+    "CALLBOARD_ENROLMENT_TOKEN",
     "CALLBOARD_OPERATOR_TOKEN",
     "CALLBOARD_REGISTRY_ROOT_PASSWORD",
     "CALLBOARD_BACKUP_KEY",

@@ -19,7 +19,7 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
-use callboard_config::{Config, DataDir};
+use callboard_config::{Config, DataDir, ProofSource};
 
 use super::data_dir;
 use super::env::ProcessEnv;
@@ -56,6 +56,11 @@ impl OwnFiles {
         if let Some(files) = &config.mtls.files {
             secrets.push(files.key.clone());
             settings.extend([files.certificate.clone(), files.authority.clone()]);
+        }
+        if let Some(enrolment) = &config.mtls.enrolment
+            && let ProofSource::ServiceAccountFile(file) = &enrolment.proof
+        {
+            secrets.push(file.clone());
         }
         for files in config.api_tls.iter().chain(&config.registry.tls) {
             secrets.push(files.key.clone());

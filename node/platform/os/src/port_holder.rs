@@ -16,7 +16,7 @@ use std::{fmt, fs};
 
 use callboard_base::simulated;
 use callboard_base::sockets::is_local_address;
-use callboard_config::JOIN_TOKEN_PREFIX;
+use callboard_config::{ENROLMENT_TOKEN_PREFIX, JOIN_TOKEN_PREFIX};
 use rustix::process::{Pid, geteuid, getpgrp, getpid};
 
 /// The protocol of a port.
@@ -188,12 +188,14 @@ pub(crate) fn command_line(pid: u32) -> String {
     }
 }
 
-/// Removes a join token from an argument, because it is secret.
+/// Removes a join token or an enrolment token from an argument, because it is secret.
 fn redact_token(arg: &str) -> String {
-    match arg.split_once(JOIN_TOKEN_PREFIX) {
-        Some((before, _)) => format!("{before}{JOIN_TOKEN_PREFIX}..."),
-        None => arg.to_owned(),
+    for prefix in [JOIN_TOKEN_PREFIX, ENROLMENT_TOKEN_PREFIX] {
+        if let Some((before, _)) = arg.split_once(prefix) {
+            return format!("{before}{prefix}...");
+        }
     }
+    arg.to_owned()
 }
 
 /// When `pid` started, in clock ticks since boot. Together with the pid it identifies a process

@@ -19,13 +19,15 @@
 
 use std::collections::BTreeSet;
 
-use callboard_types::{ClusterId, GroupId, MAX_PARTITIONS, NodeId, PartitionId};
+use callboard_types::{
+    ClusterId, GroupId, MAX_PARTITIONS, NodeId, PartitionId, ProofId, Timestamp,
+};
 
 use super::command::{FIRST_META_REPLICA, MetaCommand, MetaRejection, MetaResponse};
 use super::row::MetaKey;
 use super::state::{
-    ClusterSecret, ClusterSecrets, ClusterSettings, MetaState, NodeRecord, PartitionRecord,
-    ReplicaPlacement, StoredRole,
+    ClusterSecret, ClusterSecrets, ClusterSettings, EnrolmentToken, MetaState, NodeRecord,
+    PartitionRecord, ReplicaPlacement, StoredRole,
 };
 use crate::limits;
 
@@ -94,6 +96,10 @@ impl MetaState {
             MetaCommand::FinishUpgrade {
                 protocol: old_protocol,
             } => self.finish_upgrade(*old_protocol),
+            MetaCommand::AddEnrolmentToken { proof, token, now } => {
+                self.add_enrolment_token(*proof, token, *now)
+            }
+            MetaCommand::Revoke { proofs, now } => self.revoke(proofs, *now),
         };
 
         debug_assert!(
@@ -141,7 +147,8 @@ impl MetaState {
         check_optional_name("zone", &record.zone)?;
         check_optional_name("address", &record.address)?;
 
-        // A record from before the node's last start may change only the role and `leaving`.
+        // A record from before the node's last start may change only the role, `leaving`, and the
+        // identity, which is that of the latest certificate.
         if let Some(stored) = self
             .nodes
             .get(&node)
@@ -150,6 +157,7 @@ impl MetaState {
             record = NodeRecord {
                 role: record.role,
                 leaving: record.leaving,
+                gateway: record.gateway,
                 ..stored.clone()
             };
         }
@@ -165,6 +173,9 @@ impl MetaState {
                 what: "nodes".into(),
                 limit: limits::MAX_NODES,
             });
+        }
+        if let Some(gateway) = &record.gateway {
+            self.check_gateway_share(node, &gateway.namespace)?;
         }
         if record.leaving && self.is_last_storage(node) {
             return Err(MetaRejection::LastStorage(node));
@@ -186,6 +197,26 @@ impl MetaState {
         );
         self.nodes.insert(node, record);
         Ok(changed)
+    }
+
+    /// Keeps enrolled gateways, and those of one namespace, from filling the list of nodes.
+    fn check_gateway_share(&self, node: NodeId, namespace: &str) -> Result<(), MetaRejection> {
+        let others = || {
+            let others = self.nodes.iter().filter(|(other, _)| **other != node);
+            others.filter_map(|(_, record)| record.gateway.as_ref())
+        };
+
+        let in_namespace = others().filter(|gateway| gateway.is_in(namespace)).count();
+        check_count(
+            "gateways in one namespace",
+            in_namespace + 1,
+            limits::MAX_NAMESPACE_GATEWAYS,
+        )?;
+        check_count(
+            "enrolled gateways",
+            others().count() + 1,
+            limits::MAX_ENROLLED_GATEWAYS,
+        )
     }
 
     /// Whether the node holds replicas that no other node could take.
@@ -400,6 +431,80 @@ impl MetaState {
         Ok(vec![MetaKey::Protocol])
     }
 
+    fn add_enrolment_token(
+        &mut self,
+        proof: ProofId,
+        token: &EnrolmentToken,
+        now: Timestamp,
+    ) -> AppliedRows {
+        self.check_bootstrapped()?;
+        check_name("app id", &token.app_id)?;
+        check_name_within(
+            "namespace",
+            &token.namespace,
+            1..=limits::MAX_NAMESPACE_BYTES,
+        )?;
+        // A repeat of the command must not undo a revocation.
+        if self.enrolment_tokens.contains_key(&proof) || self.revoked.contains_key(&proof) {
+            return Ok(Vec::new());
+        }
+
+        let expired: Vec<ProofId> = self
+            .enrolment_tokens
+            .iter()
+            .filter(|(_, stored)| stored.expires_at <= now)
+            .map(|(proof, _)| *proof)
+            .collect();
+        let remaining = self.enrolment_tokens.len() - expired.len();
+        check_count(
+            "enrolment tokens",
+            remaining + 1,
+            limits::MAX_ENROLMENT_TOKENS,
+        )?;
+
+        for proof in &expired {
+            self.enrolment_tokens.remove(proof);
+        }
+        self.enrolment_tokens.insert(proof, token.clone());
+        Ok(expired
+            .into_iter()
+            .chain([proof])
+            .map(MetaKey::EnrolmentToken)
+            .collect())
+    }
+
+    fn revoke(&mut self, proofs: &[ProofId], now: Timestamp) -> AppliedRows {
+        self.check_bootstrapped()?;
+        let added: BTreeSet<ProofId> = proofs
+            .iter()
+            .copied()
+            .filter(|proof| !self.revoked.contains_key(proof))
+            .collect();
+        check_count("proofs", added.len(), limits::MAX_REVOKED_PROOFS)?;
+
+        let excess = (self.revoked.len() + added.len()).saturating_sub(limits::MAX_REVOKED_PROOFS);
+        let mut oldest: Vec<_> = self
+            .revoked
+            .iter()
+            .map(|(proof, at)| (*at, *proof))
+            .collect();
+        oldest.sort_unstable();
+
+        let mut changed = Vec::new();
+        for (_, proof) in oldest.into_iter().take(excess) {
+            self.revoked.remove(&proof);
+            changed.push(MetaKey::Revoked(proof));
+        }
+        for proof in added {
+            self.revoked.insert(proof, now);
+            changed.push(MetaKey::Revoked(proof));
+            if self.enrolment_tokens.remove(&proof).is_some() {
+                changed.push(MetaKey::EnrolmentToken(proof));
+            }
+        }
+        Ok(changed)
+    }
+
     pub(super) fn row_mut(
         &mut self,
         group: GroupId,
@@ -429,11 +534,8 @@ impl MetaState {
             .into_iter()
             .filter(|key| !self.types.contains_key(key))
             .collect();
-        if self.types.len().saturating_add(new_types.len()) > limits::MAX_TYPES {
-            return Err(MetaRejection::TooMany {
-                what: "actor types".into(),
-                limit: limits::MAX_TYPES,
-            });
+        if !new_types.is_empty() {
+            self.check_capacity_for_types(namespace, app_id, &new_types)?;
         }
 
         self.types
@@ -445,6 +547,41 @@ impl MetaState {
                 actor_type,
             })
             .collect())
+    }
+
+    /// Checks the limits of the cluster and of the namespace. A type is never removed, so no
+    /// namespace may use up the cluster's.
+    fn check_capacity_for_types(
+        &self,
+        namespace: &str,
+        app_id: &str,
+        added: &[(String, String)],
+    ) -> Result<(), MetaRejection> {
+        let first = (namespace.to_owned(), String::new());
+        let registered = self
+            .types
+            .range(first..)
+            .take_while(|((other, _), _)| other == namespace);
+        let sizes: Vec<usize> = registered
+            .map(|((_, name), app_id)| name.len() + app_id.len())
+            .chain(added.iter().map(|(_, name)| name.len() + app_id.len()))
+            .collect();
+
+        check_count(
+            "actor types",
+            self.types.len() + added.len(),
+            limits::MAX_TYPES,
+        )?;
+        check_count(
+            "actor types in one namespace",
+            sizes.len(),
+            limits::MAX_NAMESPACE_TYPES,
+        )?;
+        check_count(
+            "bytes in the actor types of one namespace",
+            sizes.iter().sum(),
+            limits::MAX_NAMESPACE_TYPE_BYTES,
+        )
     }
 
     /// Marks a partition's group as initialised and settled. A group is initialised by the only
@@ -549,6 +686,16 @@ fn check_settings(settings: &ClusterSettings) -> Result<(), MetaRejection> {
             "clock offset is {offset_ms} ms, not 1 to {}",
             limits::MAX_SETTING_MS
         ));
+    }
+    Ok(())
+}
+
+fn check_count(what: &'static str, count: usize, limit: usize) -> Result<(), MetaRejection> {
+    if count > limit {
+        return Err(MetaRejection::TooMany {
+            what: what.into(),
+            limit,
+        });
     }
     Ok(())
 }

@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 
-use callboard_types::{ClusterId, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
+use callboard_types::{ClusterId, GroupId, NodeId, PartitionId, ProofId, ReplicaId, Timestamp};
 
-use super::state::{ClusterSecret, ClusterSettings, NodeRecord, ReplicaPlacement};
+use super::state::{ClusterSecret, ClusterSettings, EnrolmentToken, NodeRecord, ReplicaPlacement};
 
 /// One entry of the meta log. All but `Bootstrap` are rejected before the cluster exists.
 #[derive(Debug, Clone, PartialEq)]
@@ -18,8 +18,8 @@ pub enum MetaCommand {
         /// Wall clock of the proposer.
         now: Timestamp,
     },
-    /// Adds or updates a node. If the record is from before the node's last start, only the role
-    /// and `leaving` are taken from it.
+    /// Adds or updates a node. If the record is from before the node's last start, only the role,
+    /// `leaving` and the identity of a gateway are taken from it.
     PutNode {
         /// The node that the record is about.
         node: NodeId,
@@ -135,6 +135,25 @@ pub enum MetaCommand {
     FinishUpgrade {
         /// The new protocol, for example [`LATEST_PROTOCOL`](super::LATEST_PROTOCOL).
         protocol: u32,
+    },
+    /// Adds an enrolment token, and removes those that have expired. A repeat is not an error.
+    AddEnrolmentToken {
+        /// The id of the token.
+        proof: ProofId,
+        /// What the token proves.
+        token: EnrolmentToken,
+        /// Wall clock of the proposer.
+        now: Timestamp,
+    },
+    /// Revokes proofs: their gateways get no link and no certificate any more. Repeats are not
+    /// errors.
+    ///
+    /// The gateways stay registered, so that a new owner still waits for their leases.
+    Revoke {
+        /// The ids of pods and tokens.
+        proofs: Vec<ProofId>,
+        /// Wall clock of the proposer.
+        now: Timestamp,
     },
 }
 

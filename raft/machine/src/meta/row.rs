@@ -9,10 +9,11 @@
 //! - `MetaState::load(state.rows()) == state` for every state that `apply` can produce.
 //! - After each command, the written rows give exactly the state in memory.
 
-use callboard_types::{ClusterId, NodeId, PartitionId};
+use callboard_types::{ClusterId, NodeId, PartitionId, ProofId, Timestamp};
 
 use super::state::{
-    ClusterSecrets, ClusterSettings, MetaState, NodeRecord, OperatorSecret, PartitionRecord,
+    ClusterSecrets, ClusterSettings, EnrolmentToken, MetaState, NodeRecord, OperatorSecret,
+    PartitionRecord,
 };
 
 /// The key of a row.
@@ -37,6 +38,10 @@ pub enum MetaKey {
     Keys,
     /// The protocol that the cluster uses.
     Protocol,
+    /// An enrolment token.
+    EnrolmentToken(ProofId),
+    /// A revoked proof.
+    Revoked(ProofId),
 }
 
 /// A row: its key and its value.
@@ -74,6 +79,10 @@ pub enum MetaRow {
     Keys(ClusterSecrets),
     /// The value of [`MetaState::protocol`].
     Protocol(u32),
+    /// An enrolment token.
+    EnrolmentToken(ProofId, EnrolmentToken),
+    /// A revoked proof, and the time of its revocation.
+    Revoked(ProofId, Timestamp),
 }
 
 impl MetaRow {
@@ -94,6 +103,8 @@ impl MetaRow {
             MetaRow::Meta(_) => MetaKey::Meta,
             MetaRow::Keys(_) => MetaKey::Keys,
             MetaRow::Protocol(_) => MetaKey::Protocol,
+            MetaRow::EnrolmentToken(proof, _) => MetaKey::EnrolmentToken(*proof),
+            MetaRow::Revoked(proof, _) => MetaKey::Revoked(*proof),
         }
     }
 }
@@ -133,6 +144,12 @@ impl MetaState {
                 MetaRow::Meta(record) => state.meta = record,
                 MetaRow::Keys(keys) => state.keys = Some(keys),
                 MetaRow::Protocol(protocol) => state.protocol = protocol,
+                MetaRow::EnrolmentToken(proof, token) => {
+                    state.enrolment_tokens.insert(proof, token);
+                }
+                MetaRow::Revoked(proof, at) => {
+                    state.revoked.insert(proof, at);
+                }
             }
         }
 
@@ -175,6 +192,14 @@ impl MetaState {
             MetaKey::Meta => (self.meta.version > 0).then(|| MetaRow::Meta(self.meta.clone())),
             MetaKey::Keys => self.keys.clone().map(MetaRow::Keys),
             MetaKey::Protocol => (self.protocol > 0).then_some(MetaRow::Protocol(self.protocol)),
+            MetaKey::EnrolmentToken(proof) => self
+                .enrolment_tokens
+                .get(proof)
+                .map(|token| MetaRow::EnrolmentToken(*proof, token.clone())),
+            MetaKey::Revoked(proof) => self
+                .revoked
+                .get(proof)
+                .map(|at| MetaRow::Revoked(*proof, *at)),
         }
     }
 
@@ -193,6 +218,13 @@ impl MetaState {
                     }),
             )
             .chain([MetaKey::Meta, MetaKey::Keys, MetaKey::Protocol])
+            .chain(
+                self.enrolment_tokens
+                    .keys()
+                    .copied()
+                    .map(MetaKey::EnrolmentToken),
+            )
+            .chain(self.revoked.keys().copied().map(MetaKey::Revoked))
             .filter_map(|key| self.row(&key))
     }
 }

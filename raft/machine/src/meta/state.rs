@@ -3,7 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use callboard_types::{ClusterId, GroupId, NodeId, PartitionId, ReplicaId};
+use callboard_types::{
+    ClusterId, GatewayIdentity, GatewayRole, GroupId, NodeId, PartitionId, ProofId, ReplicaId,
+    Timestamp,
+};
 
 /// Cluster-wide settings. All but `target_partitions` and `replicas` are fixed at bootstrap.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,6 +59,23 @@ pub struct NodeRecord {
     pub operator_secret: Option<OperatorSecret>,
     /// Whether the node runs with `--name-owners`.
     pub wants_name_owners: bool,
+    /// The identity of an enrolled gateway, from its certificate. `None` for a full member.
+    pub gateway: Option<GatewayIdentity>,
+}
+
+/// A token with which the gateways of one app enrol.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EnrolmentToken {
+    /// The role that the gateways get.
+    pub role: GatewayRole,
+    /// The namespace of the app.
+    pub namespace: String,
+    /// The app for which the gateways speak.
+    pub app_id: String,
+    /// The SHA-256 of the token's secret, which the cluster does not store.
+    pub hash: [u8; 32],
+    /// From this time on, no gateway gets a certificate with it.
+    pub expires_at: Timestamp,
 }
 
 /// Whether a node may hold replicas, as the meta group has committed it.
@@ -220,6 +240,10 @@ pub struct MetaState {
     /// The first [`NodeRecord::operator_secret`] of the highest version. Storing it here keeps an
     /// old secret from coming back when the node that replaced it leaves.
     pub operator_secret: Option<OperatorSecret>,
+    /// The enrolment tokens that are not revoked. Some may have expired.
+    pub enrolment_tokens: BTreeMap<ProofId, EnrolmentToken>,
+    /// The revoked proofs, each with the time of its revocation.
+    pub revoked: BTreeMap<ProofId, Timestamp>,
 }
 
 impl MetaState {

@@ -7,9 +7,9 @@ use bytes::{BufMut, Bytes};
 use callboard_machine::meta::{ClusterSecrets, MetaKey, MetaRow, OperatorSecret};
 use callboard_proto::disk;
 use callboard_storage::Error;
-use callboard_types::{NodeId, PartitionId};
+use callboard_types::{NodeId, PartitionId, ProofId, Timestamp};
 
-use super::{secret_from_disk, secret_to_disk};
+use super::{secret_from_disk, secret_to_disk, token_from_disk, token_to_disk};
 use crate::convert::{FromDisk, Invalid, ReadAs, Stored, ToDisk, corrupt, required};
 
 // The numbers of the tables. They are part of the disk format.
@@ -20,6 +20,8 @@ const TYPE: u8 = 4;
 const META_GROUP: u8 = 5;
 const KEYS: u8 = 6;
 const PROTOCOL: u8 = 7;
+const ENROLMENT_TOKEN: u8 = 8;
+const REVOKED: u8 = 9;
 
 /// Returns the table of a row and its name in that table.
 pub fn encode_key(key: &MetaKey) -> (u8, Bytes) {
@@ -44,6 +46,11 @@ pub fn encode_key(key: &MetaKey) -> (u8, Bytes) {
         MetaKey::Meta => (META_GROUP, Bytes::new()),
         MetaKey::Keys => (KEYS, Bytes::new()),
         MetaKey::Protocol => (PROTOCOL, Bytes::new()),
+        MetaKey::EnrolmentToken(proof) => (
+            ENROLMENT_TOKEN,
+            Bytes::copy_from_slice(&proof.0.to_be_bytes()),
+        ),
+        MetaKey::Revoked(proof) => (REVOKED, Bytes::copy_from_slice(&proof.0.to_be_bytes())),
     }
 }
 
@@ -93,6 +100,12 @@ pub fn encode_row(row: &MetaRow) -> (u8, Bytes, Bytes) {
             protocol: *protocol,
         }
         .into_record(),
+        MetaRow::EnrolmentToken(proof, token) => token_to_disk(*proof, token).into_record(),
+        MetaRow::Revoked(proof, at) => disk::RevokedRow {
+            proof: proof.0,
+            at: at.as_micros(),
+        }
+        .into_record(),
         MetaRow::Keys(keys) => disk::KeysRow {
             version: keys.version,
             current: secret_to_disk(&keys.current),
@@ -132,6 +145,11 @@ pub fn decode_row(table: u8, value: &[u8]) -> Result<MetaRow, Error> {
         PROTOCOL => {
             disk::ProtocolRow::from_record(value).map(|row| MetaRow::Protocol(row.protocol))
         }
+        ENROLMENT_TOKEN => disk::EnrolmentTokenRow::from_record(value)
+            .and_then(|row| or_corrupt("enrolment token row", token_from_disk(row)))
+            .map(|(proof, token)| MetaRow::EnrolmentToken(proof, token)),
+        REVOKED => disk::RevokedRow::from_record(value)
+            .map(|row| MetaRow::Revoked(ProofId(row.proof), Timestamp::from_micros(row.at))),
         table => Err(Error::Newer {
             what: "meta row",
             why: format!("table {table}"),

@@ -39,6 +39,7 @@ fn put(node: u64, name: &str) -> Arc<MetaCommand> {
         protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
+        gateway: None,
     };
     Arc::new(MetaCommand::PutNode {
         node: NodeId(node),

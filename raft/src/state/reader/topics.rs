@@ -11,9 +11,7 @@ use callboard_machine::partition::topic::{
     candidate_event_keys, event_key, mark_key, parked_key, parked_keys, progress_key,
 };
 use callboard_storage::{CacheLookup, Error, StateTable, StateView, keyspace};
-use callboard_types::{
-    ActorKey, SHARDS_NAMESPACE, ShardKey, Timestamp, TopicKey, marks_storage_key,
-};
+use callboard_types::{ActorKey, SHARDS_NAMESPACE, ShardKey, Timestamp, marks_storage_key};
 
 use super::{MAX_SCAN, PartitionReader, SCAN_BYTES};
 use crate::convert::corrupt;
@@ -274,26 +272,6 @@ impl PartitionReader {
             &keyspace::actor_state(self.state.row_prefix(), &storage_key, GROUPS_KEY),
         )?;
         row.map_or(Ok(Vec::new()), |row| decode(&row))
-    }
-
-    /// Reads the consumer groups of the first [`MAX_SCAN`] components of all namespaces. Only
-    /// partition 0 has them.
-    ///
-    /// # Errors
-    ///
-    /// The store cannot be read, or a row is corrupt.
-    pub fn all_groups(&self) -> Result<Vec<(TopicKey, GroupRecord)>, Error> {
-        let mut all = Vec::new();
-        for (shard, records) in
-            self.scan_shard_rows::<Vec<GroupRecord>>(None, GROUPS_KEY, MAX_SCAN)?
-        {
-            let topic = |record: &GroupRecord| TopicKey {
-                name: record.topic.as_str().into(),
-                ..shard.topic.clone()
-            };
-            all.extend(records.into_iter().map(|record| (topic(&record), record)));
-        }
-        Ok(all)
     }
 
     /// Returns the highest stamp of a shard for which the actor has committed a turn of this group.

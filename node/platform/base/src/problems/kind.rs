@@ -88,6 +88,11 @@ impl ProblemKind {
         }
     }
 
+    /// Whether an operator must act at once.
+    pub const fn is_critical(self) -> bool {
+        self.is_critical
+    }
+
     /// Whether the status lists each subject once, without the nodes that have reported it.
     pub const fn is_cluster_wide(self) -> bool {
         self.is_cluster_wide

@@ -42,6 +42,8 @@ problem_kinds! {
     CLOCK_OFF = warning("clock-off", 250);
     /// A node cannot reach a port of another node.
     LINK_BLOCKED = warning("link-blocked", 260);
+    /// An enrolled gateway cannot renew its certificate, or its enrolment token expires soon.
+    CERTIFICATE_EXPIRING = warning("certificate-expiring", 262);
     /// A node is the only one of its cluster, although its Components name a server on another host.
     SIDECAR_ALONE = warning("sidecar-alone", 265);
     /// A resource file has an error, or the files cannot be used together.

@@ -146,6 +146,9 @@ pub struct RunningNode {
     /// Whether the node is a cluster of its own, regardless of the cluster's name.
     #[serde(default)]
     pub standalone: bool,
+    /// Whether the node is an enrolled gateway, which must not get the token of an operator.
+    #[serde(default)]
+    pub is_enrolled: bool,
     /// The id of the node's process, not that of its app.
     pub pid: u32,
     /// Ticks since boot at which the process started. Together with the pid, this identifies a

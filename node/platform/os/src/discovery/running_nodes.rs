@@ -183,6 +183,7 @@ mod tests {
             namespace: "default".into(),
             cluster: "default".into(),
             standalone: false,
+            is_enrolled: false,
             pid,
             started_ticks: 1,
             created: node,
