@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
-use callboard_types::{Epoch, NodeId, PartitionId};
+use callboard_types::{Epoch, GatewayIdentity, GatewayRole, NodeId, PartitionId, ProofId};
 
 use crate::balancer::InstanceId;
 use crate::placement::PlacementTable;
@@ -45,6 +45,9 @@ pub struct NodeReport {
     pub zone: Arc<str>,
     /// Whether it may hold replicas.
     pub role: ViewRole,
+    /// How a gateway has enrolled, or `None` for a full member. The namespace and the app id of
+    /// such a gateway are those of its certificate.
+    pub enrolled: Option<ViewEnrolment>,
     /// The address of its peer port: host and port.
     pub peer: Arc<str>,
     /// The namespace of its app and of the actor types in `types`.
@@ -85,10 +88,36 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
+    /// Returns the role of an enrolled gateway, or `None` for a full member.
+    pub fn enrolled_role(&self) -> Option<GatewayRole> {
+        self.enrolled.map(|enrolment| enrolment.role)
+    }
+
+    /// Returns the identity of an enrolled gateway, which need not be registered.
+    pub fn gateway_identity(&self) -> Option<GatewayIdentity> {
+        let enrolment = self.enrolled?;
+        Some(GatewayIdentity {
+            role: enrolment.role,
+            namespace: self.namespace.to_string(),
+            app_id: self.app_id.to_string(),
+            proof: enrolment.proof?,
+        })
+    }
+
     /// The address or name of its peer port, without the port.
     fn host(&self) -> Option<&str> {
         self.peer.rsplit_once(':').map(|(host, _port)| host)
     }
+}
+
+/// How a gateway has enrolled, as its home node has read it from its certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ViewEnrolment {
+    /// Whether it is a sidecar or an ingress.
+    pub role: GatewayRole,
+    /// The token or pod with which it has enrolled. Only its home node adds this, so it is `None`
+    /// in what a gateway says about itself.
+    pub proof: Option<ProofId>,
 }
 
 /// Whether a node is up, as gossip sees it.
@@ -434,6 +463,7 @@ mod tests {
             disk_slow: false,
             data_corrupt: false,
             has_problems: false,
+            enrolled: None,
             missed_firings: "".into(),
             subscriptions: 0,
             app_id: "".into(),

@@ -3,13 +3,18 @@
 //!
 //! The instances of an app have the same details, and so the same digest. Only one of them is
 //! queried, so the number of requests grows with the apps, and not with the sidecars.
+//!
+//! An enrolled gateway may announce any digest, and respond with any details. So it shares details
+//! only with the enrolled instances of its own app: it can neither take on those of another app,
+//! nor supply them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_types::NodeId;
+use callboard_cluster_core::view::{ClusterView, NodeReport};
+use callboard_types::{GatewayRole, NodeId};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -24,14 +29,44 @@ pub type DigestResponse<T> = Option<(u64, T)>;
 
 /// The details of each node, as far as they are known.
 pub struct DigestCache<T> {
-    entries: BTreeMap<NodeId, (u64, Arc<T>)>,
+    entries: BTreeMap<NodeId, (ScopedDigest, Arc<T>)>,
     /// The nodes that have not responded yet, and when each request was sent.
     in_flight: BTreeMap<NodeId, Instant>,
     events: FuturesUnordered<BoxFuture<'static, DigestEvent<T>>>,
 }
 
+/// A set of nodes that trust each other's details.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum DigestScope {
+    Members,
+    Enrolled {
+        role: GatewayRole,
+        namespace: Arc<str>,
+        app_id: Arc<str>,
+    },
+}
+
+impl DigestScope {
+    fn for_node(report: &NodeReport) -> Self {
+        report
+            .enrolled_role()
+            .map_or(Self::Members, |role| Self::Enrolled {
+                role,
+                namespace: report.namespace.clone(),
+                app_id: report.app_id.clone(),
+            })
+    }
+}
+
+/// The key under which nodes share details.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct ScopedDigest {
+    scope: DigestScope,
+    digest: u64,
+}
+
 enum DigestEvent<T> {
-    Completed(NodeId, DigestResponse<T>),
+    Completed(NodeId, DigestScope, DigestResponse<T>),
     /// It is time to try another node.
     RetryDue,
 }
@@ -47,28 +82,48 @@ impl<T> Default for DigestCache<T> {
 }
 
 impl<T: Send + 'static> DigestCache<T> {
-    /// Takes the digests that the nodes announce now, and fetches the details for the unknown ones.
-    /// A node keeps its former details until then. Returns whether the details of any node have
-    /// changed.
+    /// Takes the digests that nodes of `view` announce now, and fetches the details for the unknown
+    /// ones. A node keeps its former details until then. Returns whether the details of any node
+    /// have changed.
     pub fn update(
         &mut self,
+        view: &ClusterView,
         announced: impl IntoIterator<Item = (NodeId, u64)>,
         fetch: impl Fn(NodeId) -> BoxFuture<'static, DigestResponse<T>>,
     ) -> bool {
-        let mut outdated: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
-        for (node, digest) in announced {
-            let entry = self.entries.get(&node);
-            if entry.is_none_or(|(cached, _)| *cached != digest) {
-                outdated.entry(digest).or_default().push(node);
+        let scoped = announced.into_iter().filter_map(|(node, digest)| {
+            let scope = DigestScope::for_node(view.node(node)?);
+            Some((node, ScopedDigest { scope, digest }))
+        });
+        self.update_scoped(scoped, fetch)
+    }
+
+    fn update_scoped(
+        &mut self,
+        announced: impl IntoIterator<Item = (NodeId, ScopedDigest)>,
+        fetch: impl Fn(NodeId) -> BoxFuture<'static, DigestResponse<T>>,
+    ) -> bool {
+        let mut has_changed = false;
+        let mut outdated: BTreeMap<ScopedDigest, Vec<NodeId>> = BTreeMap::new();
+        for (node, key) in announced {
+            let cached = self.entries.get(&node).map(|(cached, _)| cached);
+            if cached == Some(&key) {
+                continue;
             }
+
+            // The former details belong to another identity of this node.
+            if cached.is_some_and(|cached| cached.scope != key.scope) {
+                self.entries.remove(&node);
+                has_changed = true;
+            }
+            outdated.entry(key).or_default().push(node);
         }
 
-        let mut has_changed = false;
-        for (digest, nodes) in outdated {
+        for (key, nodes) in outdated {
             let entry = self
                 .entries
                 .values()
-                .find(|(cached, _)| *cached == digest)
+                .find(|(cached, _)| *cached == key)
                 .cloned();
             match entry {
                 Some(details) => {
@@ -76,7 +131,7 @@ impl<T: Send + 'static> DigestCache<T> {
                         .extend(nodes.into_iter().map(|node| (node, details.clone())));
                     has_changed = true;
                 }
-                None => self.fetch_from_one(digest, &nodes, &fetch),
+                None => self.fetch_from_one(key, &nodes, &fetch),
             }
         }
 
@@ -87,7 +142,7 @@ impl<T: Send + 'static> DigestCache<T> {
     /// flight.
     fn fetch_from_one(
         &mut self,
-        digest: u64,
+        ScopedDigest { scope, digest }: ScopedDigest,
         nodes: &[NodeId],
         fetch: impl Fn(NodeId) -> BoxFuture<'static, DigestResponse<T>>,
     ) {
@@ -119,7 +174,7 @@ impl<T: Send + 'static> DigestCache<T> {
             {
                 sleep(RETRY_DELAY).await;
             }
-            DigestEvent::Completed(node, response)
+            DigestEvent::Completed(node, scope, response)
         }));
 
         if nodes.len() > 1 {
@@ -134,7 +189,7 @@ impl<T: Send + 'static> DigestCache<T> {
         let Some(event) = self.events.next().await else {
             return std::future::pending().await;
         };
-        let DigestEvent::Completed(node, response) = event else {
+        let DigestEvent::Completed(node, scope, response) = event else {
             return false;
         };
 
@@ -142,7 +197,8 @@ impl<T: Send + 'static> DigestCache<T> {
         let Some((digest, details)) = response else {
             return false;
         };
-        self.entries.insert(node, (digest, Arc::new(details)));
+        let key = ScopedDigest { scope, digest };
+        self.entries.insert(node, (key, Arc::new(details)));
         true
     }
 
@@ -181,7 +237,11 @@ mod tests {
         let (mut cache, asked) = (DigestCache::default(), Cell::new(0));
         let nodes = || (0..).map(NodeId).zip(announced.iter().copied());
         loop {
-            cache.update(nodes(), |node| {
+            let members = nodes().map(|(node, digest)| {
+                let scope = DigestScope::Members;
+                (node, ScopedDigest { scope, digest })
+            });
+            cache.update_scoped(members, |node| {
                 match response(asked.replace(asked.get() + 1), node) {
                     Some(response) => std::future::ready(response).boxed(),
                     None => std::future::pending().boxed(),
@@ -194,6 +254,40 @@ mod tests {
                 .await
                 .expect("the cache goes on");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_enrolled_gateway_shares_details_only_with_its_own_app() {
+        let sidecar = |namespace: &str, app_id: &str| DigestScope::Enrolled {
+            role: GatewayRole::Sidecar,
+            namespace: namespace.into(),
+            app_id: app_id.into(),
+        };
+        let scopes = [
+            sidecar("dev", "blog"),
+            sidecar("prod", "blog"),
+            sidecar("dev", "shop"),
+            DigestScope::Members,
+        ];
+        let announce = |node: u64, scope: &DigestScope| {
+            let scope = scope.clone();
+            [(NodeId(node), ScopedDigest { scope, digest: 7 })]
+        };
+        // All nodes have the same digest, and respond with their own ids.
+        let fetch = |node: NodeId| std::future::ready(Some((7, node.0))).boxed();
+
+        let mut cache = DigestCache::default();
+        for (node, scope) in (0..).zip(&scopes) {
+            assert!(!cache.update_scoped(announce(node, scope), fetch));
+            assert!(cache.changed().await);
+            assert_eq!(cache.get(NodeId(node)), Some(&node));
+        }
+
+        cache.update_scoped(announce(9, &scopes[0]), fetch);
+        assert_eq!(cache.get(NodeId(9)), Some(&0));
+
+        cache.update_scoped(announce(1, &sidecar("test", "blog")), fetch);
+        assert_eq!(cache.get(NodeId(1)), None, "its identity has changed");
     }
 
     #[tokio::test(start_paused = true)]

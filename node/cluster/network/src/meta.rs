@@ -8,13 +8,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_base::tasks::Tasks;
 use callboard_cluster_core::meta_peers::{self, MetaUpdateSource};
-use callboard_machine::meta::{MetaCommand, MetaResponse, MetaState, NodeRecord, StoredRole};
+use callboard_machine::meta::{
+    MetaCommand, MetaRedaction, MetaResponse, MetaState, NodeRecord, StoredRole,
+};
 use callboard_proto::calls as wire;
 use callboard_raft::{Groups, MetaLogPosition, MetaUpdate, ProposeError, Storable};
-use callboard_types::{GroupId, NodeId};
+use callboard_types::{GatewayIdentity, GroupId, NodeId};
 use tokio::sync::watch;
 
-use super::peer::{NodeLinks, PeerFailure, StoredBody};
+use super::mtls::token;
+use super::peer::{NodeLinks, PeerFailure, PeerId, StoredBody};
 
 /// The delay between two attempts to find the meta group's leader.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -157,13 +160,16 @@ impl MetaClient {
     ///
     /// # Errors
     ///
-    /// The command cannot be decoded. A node that does not lead responds without an error, and
-    /// names the leader.
+    /// The command cannot be decoded, or its sender may not propose it. A node that does not lead
+    /// responds without an error, and names the leader.
     pub async fn handle_propose(
         self,
+        from: Arc<PeerId>,
         message: wire::Propose,
     ) -> Result<wire::Proposed, PeerFailure> {
         let command = MetaCommand::decode(&message.command).map_err(PeerFailure::rejected)?;
+        let command = Self::restrict_to_sender(command, &from)?;
+
         let (response, leader) = match self.groups.meta().propose(command).await {
             Ok(response) => (response.encode(), 0),
             Err(ProposeError::NotReady { leader, .. }) => {
@@ -176,18 +182,45 @@ impl MetaClient {
         Ok(wire::Proposed { response, leader })
     }
 
-    /// Returns the changes after `after` for another node, waiting at most `wait` for one.
+    /// Returns the command that this node proposes when `sender` asks for `command`.
+    ///
+    /// # Errors
+    ///
+    /// The sender is an enrolled gateway, and the command is not about its own node or app.
+    pub fn restrict_to_sender(
+        command: MetaCommand,
+        sender: &PeerId,
+    ) -> Result<MetaCommand, PeerFailure> {
+        let Some(gateway) = &sender.gateway else {
+            return Ok(command);
+        };
+
+        let restricted = command.restrict_to_gateway(sender.node, gateway);
+        restricted.ok_or_else(|| sender.refuse("a command of the meta group"))
+    }
+
+    /// Returns the changes after `after` for another node, waiting at most `wait` for one. An
+    /// enrolled gateway gets them without the cluster's secrets.
     ///
     /// If they may contain the cluster's keys, links without mTLS are shut out first: an
     /// unauthenticated client may be waiting on one for exactly this update.
-    pub async fn update_for_peer(&self, after: MetaLogPosition, wait: Duration) -> MetaUpdate {
+    pub async fn update_for_peer(
+        &self,
+        peer: &PeerId,
+        after: MetaLogPosition,
+        wait: Duration,
+    ) -> MetaUpdate {
         let update = self.groups.meta_update(after, wait).await;
         if let Some(secured) = self.peers.secured()
             && self.state().keys.is_some()
         {
             secured.end_permissive();
         }
-        update
+
+        match &peer.gateway {
+            Some(gateway) => redact(update, gateway),
+            None => update,
+        }
     }
 
     /// Handles the long poll of a node that follows the meta group: sends the update as soon as
@@ -198,6 +231,7 @@ impl MetaClient {
     /// None: a node always has an update, which may be empty.
     pub async fn handle_follow(
         self,
+        from: Arc<PeerId>,
         message: wire::MetaFollow,
     ) -> Result<StoredBody<MetaUpdate>, PeerFailure> {
         let after = MetaLogPosition {
@@ -207,8 +241,8 @@ impl MetaClient {
         let wait = Duration::from_millis(message.wait_ms).min(FOLLOW_WAIT);
 
         let update = tokio::select! {
-            update = self.update_for_peer(after, wait) => update,
-            () = self.peers.closing() => self.update_for_peer(after, Duration::ZERO).await,
+            update = self.update_for_peer(&from, after, wait) => update,
+            () = self.peers.closing() => self.update_for_peer(&from, after, Duration::ZERO).await,
         };
         Ok(StoredBody(update))
     }
@@ -272,10 +306,12 @@ impl MetaClient {
             unanswered,
             state.meta.replicas.len(),
         );
+        // An enrolled gateway has a redacted copy, and may lie.
         let nodes = state
             .nodes
             .keys()
             .copied()
+            .filter(|node| state.gateway(*node).is_none())
             .filter(|node| includes_gateways || !is_gateway(*node));
         let (source, wait) =
             match meta_peers::next_update_source(nodes, is_member, self.node, attempt) {
@@ -317,6 +353,39 @@ impl MetaClient {
                     "an update of the meta group does not fit this node's copy"
                 );
                 FollowResult::Unavailable
+            }
+        }
+    }
+}
+
+/// Removes from an update what `reader` must not see.
+fn redact(update: MetaUpdate, reader: &GatewayIdentity) -> MetaUpdate {
+    let redaction = MetaRedaction {
+        reader,
+        placeholder: token::generate(),
+    };
+
+    match update {
+        MetaUpdate::Entries {
+            after,
+            entries,
+            upto,
+        } => {
+            let entries = entries.into_iter().filter_map(|(index, command)| {
+                let command = redaction.command(Arc::unwrap_or_clone(command))?;
+                Some((index, Arc::new(command)))
+            });
+            MetaUpdate::Entries {
+                after,
+                entries: entries.collect(),
+                upto,
+            }
+        }
+        MetaUpdate::Snapshot { index, rows } => {
+            let rows = rows.into_iter().filter_map(|row| redaction.row(row));
+            MetaUpdate::Snapshot {
+                index,
+                rows: rows.collect(),
             }
         }
     }

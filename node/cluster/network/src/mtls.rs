@@ -16,22 +16,29 @@
 //! The other authorities have signed the first one. This makes it possible to change keys while
 //! some nodes are away.
 //!
+//! **Enrolled gateways** have no secret. A storage node signs their certificates, which last a day
+//! and say that their nodes are not full members ([`gateway`]).
+//!
 //! **Certificates from other systems** are read from files, and read again when the files change
 //! ([`files`]).
 //!
 //! Each certificate names its node's app ([`SpiffeId`]). There are no host names in it, because
-//! they change. There are no revocation lists, because certificates expire after three days and
-//! keys can be changed at any time. Access rules are not part of this module.
+//! they change. The certificates of enrolled gateways can be revoked. Those of full members cannot,
+//! because a member would issue itself another one. Access rules are not part of this module.
 
 pub mod authority;
 pub mod files;
+pub mod gateway;
 mod material;
 mod spiffe;
 mod tls;
 pub mod token;
 
+pub use authority::AuthorityKey;
+pub use gateway::CertifiedGateway;
 pub use material::{CertificateRefusal, TlsMaterial};
 pub use spiffe::SpiffeId;
+pub(crate) use tls::until_expired;
 pub use tls::{RenewalCounters, SecuredLinks};
 
 /// Why this node has no certificate.
@@ -56,6 +63,9 @@ pub enum Error {
     /// No certificate could be issued, for example because the ring has no secret.
     #[error("could not make a certificate: {0}")]
     Issuance(#[from] rcgen::Error),
+    /// The name of a gateway cannot be written into a certificate.
+    #[error("the trust domain, the namespace or the app id is empty or too long")]
+    InvalidName,
     /// A certificate is malformed, or its key does not fit it.
     #[error("could not use a certificate: {0}")]
     Unusable(#[from] tokio_rustls::rustls::Error),

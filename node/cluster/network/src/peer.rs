@@ -20,6 +20,10 @@
 //! are hints ([`AddressDirectory`]): if a different node responds at an address, the address is
 //! forgotten.
 //!
+//! **Senders.** An *enrolled gateway* gets its certificate from a storage node (`enrolment`), and
+//! may belong to an attacker. It can be no other node than its certificate says, and sends only the
+//! calls whose declarations allow it (`senders`). Its responses have a limit, too (`backlog`).
+//!
 //! **Limits.** Calls and bytes in the queue, calls in flight, bodies, running handlers, connections
 //! and links each have a limit ([`PeerConfig`]). A call that would exceed one fails immediately and
 //! does not wait.
@@ -54,12 +58,14 @@
 //! This module does not decide which nodes are alive.
 
 mod assembly;
+mod backlog;
 mod calls;
 mod carriers;
 mod config;
 mod counters;
 mod dial;
 mod directory;
+mod enrolment;
 mod error;
 mod handlers;
 mod handshake;
@@ -74,6 +80,7 @@ mod processes;
 mod reach;
 mod remote;
 mod requests;
+mod senders;
 mod server;
 mod session;
 mod traffic;
@@ -98,6 +105,7 @@ pub use counters::LinkCounts;
 use counters::increment;
 use dial::{DialTarget, LinkDialError, LinkSecurity, PeerDialler};
 pub use directory::AddressDirectory;
+pub use enrolment::{EnrolmentFailure, EnrolmentHandler, request_certificate};
 pub use error::{PeerError, PeerFailure, TRANSPORT};
 pub use handlers::{PeerCall, PeerHandler, PeerHandlers};
 use hello::GenerationSeen;
@@ -105,8 +113,8 @@ pub use hello::{NodeIdentity, PeerId};
 pub use http2::MAX_HEADER_LIST_BYTES;
 use link::PeerLink;
 pub use messages::{
-    BodyCodec, CallCancellation, JsonBodies, PeerCallId, PeerRefusal, PeerRequest, ProtobufBodies,
-    RefusalOrDefault, StoredBody, UndecodableBody,
+    BodyCodec, CallCancellation, CodecOrDefault, FieldLimitedBodies, JsonBodies, PeerCallId,
+    PeerRefusal, PeerRequest, ProtobufBodies, RefusalOrDefault, StoredBody, UndecodableBody,
 };
 pub(crate) use messages::{decode_response, encode_request, split_header};
 pub use offset::ClockOffset;
@@ -114,7 +122,8 @@ pub use paths::LinkRoute;
 use processes::LinkedProcesses;
 pub use reach::PeerReach;
 use remote::{OutgoingCall, RemoteNodes};
-pub use requests::{INVOKE_PATH, InvocationHandler, RequestCaller, caller};
+pub use requests::{INVOKE_PATH, InvocationHandler, RequestCaller, caller, calling_gateway};
+pub use senders::AllowedSenders;
 use server::LinkAcceptor;
 pub use server::OtherUserCheck;
 use tokio::sync::watch;
@@ -434,7 +443,7 @@ impl NodeLinks {
         let link = SingleCallLink(link);
         let remaining = deadline.saturating_duration_since(clock::runtime());
         match link.0.submit(kind, remaining, &mut body) {
-            Ok(waiting) => Ok((peer, waiting.wait_until(deadline).await)),
+            Ok(waiting) => Ok((peer.id, waiting.wait_until(deadline).await)),
             Err(_) => Err(PeerError::NotSent(format!("{address}: the link was lost"))),
         }
     }
@@ -453,6 +462,12 @@ impl NodeLinks {
     /// Routes HTTP requests of other nodes under [`INVOKE_PATH`] to `requests`.
     pub fn serve_requests(&self, requests: Arc<dyn InvocationHandler>) {
         self.inner.acceptor.set_request_handler(requests);
+    }
+
+    /// Lets `issuer` handle the requests of gateways for certificates.
+    pub fn serve_enrolments(&self, issuer: Arc<dyn EnrolmentHandler>) {
+        // This is set once, when the node starts.
+        let _ = self.inner.acceptor.enrolments.set(issuer);
     }
 
     /// The identity that this node gives in its hellos.
@@ -533,6 +548,14 @@ impl NodeLinks {
             .set_members(members.into_iter().collect());
     }
 
+    /// Sets the registered nodes that are enrolled gateways. They do not relay tunnels.
+    pub fn set_enrolled_gateways(&self, gateways: impl IntoIterator<Item = NodeId>) {
+        self.inner
+            .dialler
+            .tunnels
+            .set_enrolled_gateways(gateways.into_iter().collect());
+    }
+
     /// The tunnels, for traffic that does not use calls.
     pub fn reach(&self) -> PeerReach {
         PeerReach(self.inner.remotes.clone())
@@ -582,6 +605,8 @@ impl Drop for SingleCallLink {
 mod abuse_test;
 #[cfg(test)]
 mod calling_test;
+#[cfg(test)]
+mod gateways_test;
 #[cfg(test)]
 mod idle_test;
 #[cfg(test)]

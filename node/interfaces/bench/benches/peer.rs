@@ -195,6 +195,15 @@ struct Echo;
 impl Peer for Echo {
     type LinkStream = Pin<Box<dyn Stream<Item = Result<Frames, Status>> + Send>>;
 
+    async fn enrol(
+        &self,
+        _: tonic::Request<callboard_proto::peer::EnrolRequest>,
+    ) -> Result<tonic::Response<callboard_proto::peer::GatewayCertificate>, tonic::Status> {
+        Err(tonic::Status::unimplemented(
+            "this server only measures links",
+        ))
+    }
+
     async fn link(
         &self,
         request: tonic::Request<tonic::Streaming<Frames>>,

@@ -18,8 +18,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use callboard_cluster_core::view::{ViewApp, ViewRole};
-use callboard_types::{ClusterId, Epoch, NodeId, PartitionId};
+use callboard_cluster_core::view::{ViewApp, ViewEnrolment, ViewRole};
+use callboard_types::{ClusterId, Epoch, GatewayIdentity, GatewayRole, NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 
 const ME_KEY: &str = "me";
@@ -49,6 +49,8 @@ pub struct NodeAnnouncement {
     pub zone: Arc<str>,
     /// Whether the node holds replicas.
     pub role: ViewRole,
+    /// How a gateway has enrolled, or `None` for a full member.
+    pub enrolled: Option<ViewEnrolment>,
     /// The node's lifecycle phase.
     pub phase: AnnouncedPhase,
     /// The namespace of its app.
@@ -100,6 +102,7 @@ impl Default for NodeAnnouncement {
             name: "".into(),
             zone: "".into(),
             role: ViewRole::Gateway,
+            enrolled: None,
             phase: AnnouncedPhase::default(),
             namespace: "".into(),
             cluster: None,
@@ -159,6 +162,10 @@ struct AnnouncementJson {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     zone: String,
     role: RoleText,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    enrolled: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    proof: Option<String>,
     phase: AnnouncedPhase,
     namespace: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -210,6 +217,48 @@ struct AppText {
 }
 
 impl NodeAnnouncement {
+    /// Keeps what an enrolled gateway may say about itself. Its certificate names its app, and it
+    /// has no partitions and no disk that matters to others.
+    pub(super) fn restrict_to_gateway(self, identity: &GatewayIdentity) -> Self {
+        let app_id: Arc<str> = identity.app_id.as_str().into();
+        let mut restricted = Self {
+            name: self.name,
+            zone: self.zone,
+            phase: self.phase,
+            cluster: self.cluster,
+            peer: self.peer,
+            has_problems: self.has_problems,
+            enrolled: Some(ViewEnrolment {
+                role: identity.role,
+                proof: Some(identity.proof),
+            }),
+            namespace: identity.namespace.as_str().into(),
+            app_id: app_id.clone(),
+            ..Self::default()
+        };
+
+        // An ingress serves no app, so it gets no calls, events or work in an app's name.
+        if !identity.is_ingress() {
+            restricted.app = self.app.map(|app| ViewApp { id: app_id, ..app });
+            restricted.types = self.types;
+            restricted.missed_firings = self.missed_firings;
+            restricted.subscriptions = self.subscriptions;
+            restricted.workers = self.workers;
+        }
+        restricted
+    }
+
+    /// Returns what a sidecar of another namespace may see: enough to invoke the app.
+    pub(super) fn redacted(&self) -> Self {
+        Self {
+            types: BTreeMap::new(),
+            missed_firings: "".into(),
+            subscriptions: 0,
+            workers: 0,
+            ..self.clone()
+        }
+    }
+
     /// Encodes the announcement as gossip keys, omitting what exceeds the limits.
     pub(crate) fn encode(&self) -> EncodedKeys {
         let role = match self.role {
@@ -220,6 +269,8 @@ impl NodeAnnouncement {
             name: truncate(&self.name),
             zone: truncate(&self.zone),
             role,
+            enrolled: self.enrolled.map(|it| it.role.name().to_owned()),
+            proof: self.enrolled.and_then(|it| Some(it.proof?.to_string())),
             phase: self.phase,
             namespace: truncate(&self.namespace),
             cluster: self.cluster.map(|id| id.to_string()),
@@ -321,6 +372,11 @@ impl NodeAnnouncement {
             name: me.name.into(),
             zone: me.zone.into(),
             role,
+            enrolled: me.enrolled.map(|role| ViewEnrolment {
+                // A role of a later version gets the rights of a sidecar, not those of a member.
+                role: role.parse().unwrap_or(GatewayRole::Sidecar),
+                proof: me.proof.and_then(|proof| proof.parse().ok()),
+            }),
             phase: me.phase,
             namespace: me.namespace.into(),
             cluster,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_proto::calls as wire;
-use callboard_types::NodeId;
+use callboard_types::{GatewayIdentity, NodeId};
 use prost::Message;
 
 use super::announce::NodeAnnouncement;
@@ -37,12 +37,14 @@ impl GossipHandle {
         from: Arc<PeerId>,
         call: wire::MembersFollow,
     ) -> Result<wire::MembersUpdate, PeerFailure> {
-        self.handle_follow(from.node, call).await
+        self.handle_follow(from.node, from.gateway.as_deref(), call)
+            .await
     }
 
     pub(super) async fn handle_follow(
         self,
         from: NodeId,
+        identity: Option<&GatewayIdentity>,
         call: wire::MembersFollow,
     ) -> Result<wire::MembersUpdate, PeerFailure> {
         let inner = &self.inner;
@@ -60,12 +62,12 @@ impl GossipHandle {
                 .iter()
                 .filter(|member| member.announcement.role == ViewRole::Storage);
             return Ok(wire::MembersUpdate {
-                members: storage.map(encode).collect(),
+                members: storage.map(|member| encode(member, identity)).collect(),
                 ..Default::default()
             });
         };
 
-        let has_announcement = self.record_call(from, &caller, call.version)?;
+        let has_announcement = self.record_call(from, identity, &caller, call.version)?;
         // Change numbers from an earlier start of this node mean nothing.
         let after = if call.source_start == source_start {
             call.after
@@ -84,7 +86,7 @@ impl GossipHandle {
             );
         }
 
-        let (members, upto) = changes_after(&members.borrow().clone(), after);
+        let (members, upto) = changes_after(&members.borrow().clone(), after, identity);
         Ok(wire::MembersUpdate {
             source_start,
             upto,
@@ -97,6 +99,7 @@ impl GossipHandle {
     fn record_call(
         &self,
         from: NodeId,
+        identity: Option<&GatewayIdentity>,
         caller: &wire::Member,
         version: u64,
     ) -> Result<bool, PeerFailure> {
@@ -110,9 +113,12 @@ impl GossipHandle {
             version,
             gossip,
         };
-        let announcement = decode_announcement(caller).map(|announcement| NodeAnnouncement {
-            role: ViewRole::Gateway,
-            ..announcement
+        let announcement = decode_announcement(caller).map(|announcement| match identity {
+            Some(identity) => announcement.restrict_to_gateway(identity),
+            None => NodeAnnouncement {
+                role: ViewRole::Gateway,
+                ..announcement
+            },
         });
 
         let mut result = Ok(false);
@@ -133,7 +139,11 @@ impl GossipHandle {
 
 /// Returns one page of the members that have changed after the change `after`, and the last change
 /// in it.
-fn changes_after(members: &GossipMembers, after: u64) -> (Vec<wire::Member>, u64) {
+fn changes_after(
+    members: &GossipMembers,
+    after: u64,
+    reader: Option<&GatewayIdentity>,
+) -> (Vec<wire::Member>, u64) {
     if members.last_change <= after {
         return (Vec::new(), after);
     }
@@ -148,7 +158,7 @@ fn changes_after(members: &GossipMembers, after: u64) -> (Vec<wire::Member>, u64
     let mut page = Vec::new();
     let mut bytes = 0;
     for member in changed {
-        let encoded = encode(member);
+        let encoded = encode(member, reader);
         bytes += encoded.encoded_len();
         page.push(encoded);
         if bytes > PAGE_BYTES {
@@ -163,13 +173,21 @@ pub(super) fn is_full_page(update: &wire::MembersUpdate) -> bool {
     update.encoded_len() > PAGE_BYTES
 }
 
-fn encode(member: &GossipMember) -> wire::Member {
+/// Encodes a member for a gateway. `reader` is its identity, if it has enrolled.
+fn encode(member: &GossipMember, reader: Option<&GatewayIdentity>) -> wire::Member {
+    let announcement = &member.announcement;
+    let keys = if reader.is_none_or(|reader| reader.may_see(&announcement.namespace)) {
+        encode_keys(announcement)
+    } else {
+        encode_keys(&announcement.redacted())
+    };
+
     wire::Member {
         node: member.node.0,
         node_start: member.node_start,
         gossip: member.gossip.to_string(),
         alive: member.is_live(),
-        keys: encode_keys(&member.announcement),
+        keys,
     }
 }
 

@@ -37,6 +37,11 @@ pub(super) const GATEWAY_TIMEOUT: Duration = Duration::from_millis(2_500);
 pub(super) const HOME_FAILOVER_GRACE: Duration = Duration::from_secs(3);
 /// The maximum total size of the announcements of all gateways of one home node.
 const MAX_BYTES: usize = 16 << 20;
+/// How long a deleted key is remembered. A node that was away for longer gets the whole state
+/// again.
+pub(super) const TOMBSTONE_RETENTION: Duration = Duration::from_secs(15 * 60);
+/// About how much memory gossip needs for a key, besides its name.
+const KEY_OVERHEAD_BYTES: usize = 100;
 
 /// Identifies one announcement of a gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,12 +70,18 @@ pub(super) struct HomeIsFull;
 #[derive(Debug, Default)]
 pub(super) struct HomeGateways {
     all: BTreeMap<NodeId, HomeGateway>,
+    /// The bytes of the keys that the enrolled gateways of each namespace have added since
+    /// `counted_since`.
+    added_bytes: BTreeMap<Arc<str>, usize>,
+    counted_since: Instant,
 }
 
 #[derive(Debug)]
 struct HomeGateway {
     via: GatewayVia,
     keys: GossipKeys,
+    /// The namespace of an enrolled gateway. `None` for a full member.
+    enrolled_in: Option<Arc<str>>,
     last_call: Instant,
     /// Whether the cluster's log has ever registered the gateway. One that stops removes itself
     /// from the log, but must not count as unregistered then.
@@ -119,6 +130,9 @@ impl HomeGateways {
         let gateway = HomeGateway {
             via,
             keys: announcement.encode().keys,
+            enrolled_in: announcement
+                .enrolled
+                .map(|_| announcement.namespace.clone()),
             last_call: now,
             was_registered,
         };
@@ -129,27 +143,64 @@ impl HomeGateways {
                 return Err(HomeIsFull);
             }
         }
+        self.count_added_keys(now, node, &gateway)?;
         self.all.insert(node, gateway);
         Ok(true)
     }
 
-    /// Whether all limits still hold if `gateway` is stored for `node`.
-    fn has_capacity(&self, node: NodeId, gateway: &HomeGateway) -> bool {
-        let all = || {
-            self.all
-                .iter()
-                .filter(|(other, _)| **other != node)
-                .map(|(_, entry)| entry)
-                .chain([gateway])
+    /// Limits how many new keys the enrolled gateways of one namespace bring into gossip. Every
+    /// storage node remembers a key for a while after it is deleted.
+    fn count_added_keys(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        gateway: &HomeGateway,
+    ) -> Result<(), HomeIsFull> {
+        let Some(namespace) = &gateway.enrolled_in else {
+            return Ok(());
         };
-        let bytes = all()
-            .flat_map(|entry| &entry.keys)
-            .map(|(key, value)| key.len() + value.len());
-        let unregistered = all().filter(|entry| !entry.was_registered);
+        if now.saturating_since(self.counted_since) >= TOMBSTONE_RETENTION {
+            self.added_bytes.clear();
+            self.counted_since = now;
+        }
 
-        all().count() <= MAX_NODES
-            && bytes.sum::<usize>() <= MAX_BYTES
-            && (gateway.was_registered || unregistered.count() <= MAX_UNREGISTERED)
+        let stored = self.all.get(&node);
+        let is_new = |key: &&String| stored.is_none_or(|stored| !stored.keys.contains_key(*key));
+        let bytes: usize = gateway
+            .keys
+            .keys()
+            .filter(is_new)
+            .map(|key| key.len() + KEY_OVERHEAD_BYTES)
+            .sum();
+
+        let added = self.added_bytes.entry(namespace.clone()).or_default();
+        if *added + bytes > MAX_BYTES {
+            return Err(HomeIsFull);
+        }
+        *added += bytes;
+        Ok(())
+    }
+
+    /// Whether all limits still hold if `gateway` is stored for `node`. The enrolled gateways of
+    /// one namespace get three quarters of each.
+    fn has_capacity(&self, node: NodeId, gateway: &HomeGateway) -> bool {
+        let others = self.all.iter().filter(|(other, _)| **other != node);
+        let all: Vec<_> = others.map(|(_, entry)| entry).chain([gateway]).collect();
+        let fits = |entries: &[&HomeGateway], quarters: usize| {
+            let keys = entries.iter().flat_map(|entry| &entry.keys);
+            let bytes: usize = keys.map(|(key, value)| key.len() + value.len()).sum();
+            let unregistered = entries.iter().filter(|entry| !entry.was_registered).count();
+
+            entries.len() <= MAX_NODES / 4 * quarters
+                && bytes <= MAX_BYTES / 4 * quarters
+                && (gateway.was_registered || unregistered <= MAX_UNREGISTERED / 4 * quarters)
+        };
+
+        let mut of_namespace = all.clone();
+        of_namespace.retain(|entry| {
+            entry.enrolled_in.is_some() && entry.enrolled_in == gateway.enrolled_in
+        });
+        fits(&all, 4) && fits(&of_namespace, 3)
     }
 
     /// Whether this node has exactly that announcement.
@@ -404,5 +455,63 @@ mod tests {
         );
         home.expire(at(0).saturating_add(GATEWAY_TIMEOUT), FORGET, |_| false);
         assert_eq!(call(&mut home, 2), Ok(true), "the dead ones make room");
+    }
+
+    fn enrolment() -> Option<callboard_cluster_core::view::ViewEnrolment> {
+        Some(callboard_cluster_core::view::ViewEnrolment {
+            role: callboard_types::GatewayRole::Sidecar,
+            proof: None,
+        })
+    }
+
+    #[test]
+    fn the_enrolled_gateways_of_one_namespace_leave_capacity_for_the_others() {
+        let (mut home, registered) = (HomeGateways::default(), RegisteredNodes::default());
+        let mut call = |node, namespace: &str| {
+            let announcement = NodeAnnouncement {
+                enrolled: enrolment(),
+                namespace: namespace.into(),
+                ..NodeAnnouncement::default()
+            };
+            home.on_call(
+                at(0),
+                NodeId(node),
+                version(1, 1),
+                Some(announcement),
+                &registered,
+            )
+        };
+
+        let refused = (0..100).filter(|node| call(*node, "dev").is_err());
+        assert_eq!(refused.count(), 100 - MAX_UNREGISTERED / 4 * 3);
+        assert_eq!(call(100, "prod"), Ok(true));
+    }
+
+    #[test]
+    fn an_enrolled_gateway_cannot_fill_gossip_with_deleted_keys() {
+        let (mut home, registered) = (HomeGateways::default(), RegisteredNodes::default());
+        let mut announce = |millis, round: u64| {
+            let types = (0..1_000).map(|number| (format!("{round}-{number}").into(), 0));
+            let announcement = NodeAnnouncement {
+                enrolled: enrolment(),
+                types: types.collect(),
+                ..NodeAnnouncement::default()
+            };
+            home.on_call(
+                at(millis),
+                NodeId(1),
+                version(1, round),
+                Some(announcement),
+                &registered,
+            )
+        };
+
+        let refused = (1..200).find(|round| announce(0, *round).is_err());
+
+        assert!(refused > Some(100), "{refused:?}");
+        assert_eq!(
+            announce(TOMBSTONE_RETENTION.as_millis() as u64, 200),
+            Ok(true)
+        );
     }
 }

@@ -47,7 +47,7 @@ impl MemberSources for GatewayCalls {
             cluster
                 .bytes
                 .fetch_add(call.encoded_len(), Ordering::Relaxed);
-            let update = home.handle_follow(from, call).await.ok()?;
+            let update = home.handle_follow(from, None, call).await.ok()?;
             cluster
                 .bytes
                 .fetch_add(update.encoded_len(), Ordering::Relaxed);

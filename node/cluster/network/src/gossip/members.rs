@@ -293,6 +293,7 @@ fn build_report(participant: &SeenMember, presence: NodePresence) -> NodeReport 
         name: announcement.name.clone(),
         zone: announcement.zone.clone(),
         role: announcement.role,
+        enrolled: announcement.enrolled,
         peer: announcement
             .peer
             .first()

@@ -36,6 +36,7 @@ use tokio_util::sync::CancellationToken;
 use super::ViewRole;
 use super::announce::{self, GossipKeys, NodeAnnouncement};
 use super::config::{GossipTuning, MembershipConfig};
+use super::gateways::TOMBSTONE_RETENTION;
 use super::gateways::{self, GossipedGateways, HomeGateways};
 use super::members::{GossipMember, GossipMembers, MemberObserver, SeenMember};
 use super::over_links::LinkGossip;
@@ -62,9 +63,6 @@ pub(super) const STALL_GRACE_ROUNDS: u32 = 3;
 const CONVERGENCE_TIME: Duration = Duration::from_secs(3);
 /// The delay before the library is restarted.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-/// How long a deleted key is remembered. A node that was away for longer gets the whole state
-/// again.
-const TOMBSTONE_RETENTION: Duration = Duration::from_secs(15 * 60);
 
 /// The channels between a node's membership task and its handle. A gateway that becomes a storage
 /// node passes them on to its next task.

@@ -13,6 +13,7 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 
 use super::authority::CertificateAuthority;
+use super::gateway::GatewayName;
 use super::{Error, SpiffeId};
 
 /// The cryptography provider for all TLS connections.
@@ -38,6 +39,8 @@ pub struct TlsMaterial {
     server_anchors: Vec<TrustAnchor<'static>>,
     /// Authorities that this node accepts in certificates of nodes that dial it.
     client_anchors: Vec<TrustAnchor<'static>>,
+    /// For an enrolled gateway, the version of the cluster's keys that has signed its certificate.
+    pub signed_by_version: Option<u64>,
 }
 
 impl TlsMaterial {
@@ -101,6 +104,7 @@ impl TlsMaterial {
             certified_key,
             client_anchors: server_anchors.clone(),
             server_anchors,
+            signed_by_version: None,
         })
     }
 
@@ -137,7 +141,8 @@ impl TlsMaterial {
 
         let algorithms = provider().signature_verification_algorithms.all;
         certificate.verify_for_usage(algorithms, anchors, intermediates, at, usage, None, None)?;
-        Ok(certificate.valid_uri_names().find_map(SpiffeId::parse))
+        let app = |uri| SpiffeId::parse(uri).or_else(|| Some(GatewayName::parse(uri)?.app()));
+        Ok(certificate.valid_uri_names().find_map(app))
     }
 
     /// Returns the expiry time of this node's certificate, or `None` if it is not valid now.
@@ -149,18 +154,22 @@ impl TlsMaterial {
         )
         .ok()?;
 
-        // webpki does not expose the expiry date, but its error for a time in the far future
-        // contains it.
-        match self.verify(
-            &self.certified_key.cert,
-            ConnectionEnd::Dialled,
-            UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX)),
-        ) {
-            Err(webpki::Error::CertExpired { not_after, .. }) => Some(Timestamp::from_secs(
-                i64::try_from(not_after.as_secs()).unwrap_or(i64::MAX),
-            )),
-            Ok(_) | Err(_) => Some(Timestamp::MAX),
+        let certificate = EndEntityCert::try_from(self.certified_key.cert.first()?).ok()?;
+        Some(last_valid_time(&certificate))
+    }
+}
+
+/// Returns the `notAfter` of a certificate. webpki does not expose it, but its error for a time in
+/// the far future contains it.
+pub(super) fn last_valid_time(certificate: &EndEntityCert<'_>) -> Timestamp {
+    let far_future = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
+    let usage = KeyUsage::server_auth();
+
+    match certificate.verify_for_usage(&[], &[], &[], far_future, usage, None, None) {
+        Err(webpki::Error::CertExpired { not_after, .. }) => {
+            Timestamp::from_secs(i64::try_from(not_after.as_secs()).unwrap_or(i64::MAX))
         }
+        Ok(_) | Err(_) => Timestamp::MAX,
     }
 }
 
@@ -180,7 +189,8 @@ pub enum CertificateRefusal {
     #[error(
         "its certificate is of an authority that is not known here: if the keys of the \
          cluster were changed, the node that joins needs the new token in \
-         CALLBOARD_JOIN_TOKEN, and `callboard token` prints it"
+         CALLBOARD_JOIN_TOKEN, and `callboard token` prints it. An enrolled gateway needs a new \
+         enrolment token instead"
     )]
     UnknownAuthority,
     /// The certificate has expired.
@@ -195,6 +205,9 @@ pub enum CertificateRefusal {
         /// The time until it becomes valid.
         seconds: u64,
     },
+    /// An operator has revoked the proof with which the gateway has enrolled.
+    #[error("its certificate is revoked")]
+    Revoked,
     /// The certificate fails another check.
     #[error("its certificate is not accepted here: {0}")]
     Invalid(webpki::Error),

@@ -18,10 +18,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_machine::limits::MAX_NODES;
-use callboard_types::NodeId;
+use callboard_types::{GatewayIdentity, NodeId, ProofId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_rustls::rustls::client::danger::{
@@ -40,7 +41,11 @@ use tokio_rustls::rustls::{
 };
 
 use super::SpiffeId;
+use super::gateway::CertifiedGateway;
 use super::material::{CertificateRefusal, ConnectionEnd, TlsMaterial, provider};
+
+/// How often a task that waits for an expiry reads the wall clock, which may be set meanwhile.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Encrypted links with certificates on both sides. Clones share the material.
 #[derive(Debug, Clone)]
@@ -69,13 +74,19 @@ pub struct RenewalCounters {
     pub failed: AtomicU64,
 }
 
-/// The current material, which each handshake looks up.
-struct CurrentMaterial(watch::Sender<Arc<TlsMaterial>>);
+/// The current material and the revoked proofs, which each handshake looks up.
+struct CurrentMaterial {
+    material: watch::Sender<Arc<TlsMaterial>>,
+    revoked: watch::Sender<BTreeSet<ProofId>>,
+}
 
 impl SecuredLinks {
     /// Creates configurations for both sides, which use `material` until it is replaced.
     pub fn new(material: TlsMaterial) -> Self {
-        let current = Arc::new(CurrentMaterial(watch::Sender::new(Arc::new(material))));
+        let current = Arc::new(CurrentMaterial {
+            material: watch::Sender::new(Arc::new(material)),
+            revoked: watch::Sender::default(),
+        });
 
         // This is rustls' own provider, and it always supports TLS 1.3.
         let client =
@@ -182,8 +193,17 @@ impl SecuredLinks {
 
     /// Replaces this node's certificate and the trusted authorities.
     pub fn replace(&self, material: TlsMaterial) {
-        self.current.0.send_replace(Arc::new(material));
+        self.current.material.send_replace(Arc::new(material));
         self.renewals.done.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Refuses the gateways that have enrolled with these proofs, and ends their connections.
+    pub fn set_revoked(&self, proofs: BTreeSet<ProofId>) {
+        self.current.revoked.send_if_modified(|revoked| {
+            let differs = *revoked != proofs;
+            *revoked = proofs;
+            differs
+        });
     }
 
     /// The counters for the metrics page.
@@ -223,33 +243,78 @@ impl SecuredLinks {
         &self,
         chain: &[CertificateDer<'_>],
     ) -> Result<Option<SpiffeId>, CertificateRefusal> {
-        self.current
-            .material()
-            .verify_peer(chain, ConnectionEnd::Dialling, clock::wall())
+        self.current.verify_peer(chain, ConnectionEnd::Dialling)
     }
 
-    /// Resolves when a certificate that was accepted is no longer trusted, because the trusted
-    /// authorities have changed. Does not resolve when the certificate expires: by then its node
-    /// has a new one for new connections.
-    pub(crate) async fn no_longer_trusted(&self, chain: &[CertificateDer<'_>]) {
-        let mut changes = self.current.0.subscribe();
-        let accepted_at = clock::wall();
+    /// Returns the node and the identity in a verified chain, or `None` for a full member.
+    pub fn certified_gateway(
+        &self,
+        chain: &[CertificateDer<'_>],
+    ) -> Option<(NodeId, Arc<GatewayIdentity>)> {
+        CertifiedGateway::from_chain(chain).map(|gateway| (gateway.node, gateway.identity))
+    }
 
-        let result = changes
-            .wait_for(|material| {
-                material
-                    .verify_peer(chain, ConnectionEnd::Dialling, accepted_at)
-                    .is_err()
-            })
-            .await;
-        // `wait_for` cannot fail: `self` holds the sender.
-        drop(result);
+    /// Resolves when a certificate that was accepted is revoked, or its authority is no longer
+    /// trusted. Its connection must close at once.
+    pub async fn until_distrusted(&self, chain: &[CertificateDer<'_>]) {
+        let proof = CertifiedGateway::from_chain(chain).map(|gateway| gateway.identity.proof);
+        let accepted_at = clock::wall();
+        let is_unknown = |material: &Arc<TlsMaterial>| {
+            let verified = material.verify_peer(chain, ConnectionEnd::Dialling, accepted_at);
+            verified.is_err()
+        };
+        let is_revoked =
+            |revoked: &BTreeSet<ProofId>| proof.is_some_and(|proof| revoked.contains(&proof));
+
+        // `wait_for` cannot fail: `self` holds both senders.
+        let mut materials = self.current.material.subscribe();
+        let mut revocations = self.current.revoked.subscribe();
+        tokio::select! {
+            biased;
+            _ = materials.wait_for(is_unknown) => {}
+            _ = revocations.wait_for(is_revoked) => {}
+        }
+    }
+
+    /// Resolves when the certificate of an enrolled gateway expires. Its connection may finish its
+    /// requests, but must begin no others.
+    ///
+    /// Never resolves for a full member, which could issue itself a new certificate anyway.
+    pub async fn until_expired(&self, chain: &[CertificateDer<'_>]) {
+        until_expired(CertifiedGateway::from_chain(chain).as_ref()).await;
+    }
+}
+
+/// Resolves when the certificate of `gateway` expires, and never for a full member.
+pub(crate) async fn until_expired(gateway: Option<&CertifiedGateway>) {
+    let Some(gateway) = gateway else {
+        return std::future::pending().await;
+    };
+
+    while clock::wall() < gateway.expires_at {
+        let remaining = gateway.expires_at.saturating_since(clock::wall());
+        tokio::time::sleep(remaining.min(CLOCK_CHECK_INTERVAL)).await;
     }
 }
 
 impl CurrentMaterial {
     fn material(&self) -> Arc<TlsMaterial> {
-        self.0.borrow().clone()
+        self.material.borrow().clone()
+    }
+
+    fn verify_peer(
+        &self,
+        chain: &[CertificateDer<'_>],
+        end: ConnectionEnd,
+    ) -> Result<Option<SpiffeId>, CertificateRefusal> {
+        let app = self.material().verify_peer(chain, end, clock::wall())?;
+
+        match CertifiedGateway::from_chain(chain) {
+            Some(gateway) if self.revoked.borrow().contains(&gateway.identity.proof) => {
+                Err(CertificateRefusal::Revoked)
+            }
+            Some(_) | None => Ok(app),
+        }
     }
 }
 
@@ -272,10 +337,7 @@ impl ServerCertVerifier for CurrentMaterial {
             .chain(intermediates)
             .cloned()
             .collect();
-        match self
-            .material()
-            .verify_peer(&chain, ConnectionEnd::Dialled, clock::wall())
-        {
+        match self.verify_peer(&chain, ConnectionEnd::Dialled) {
             Ok(_) => Ok(ServerCertVerified::assertion()),
             Err(reason) => Err(Error::InvalidCertificate(CertificateError::Other(
                 OtherError(Arc::new(reason)),

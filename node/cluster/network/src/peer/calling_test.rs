@@ -247,6 +247,7 @@ async fn the_handler_gets_the_callers_id_and_timeout() {
         cluster: Some(CLUSTER),
         recovery_generation: 1,
         app: None,
+        gateway: None,
     };
     assert_eq!((&*call.from, call.kind), (&from, Kind::Seal));
     assert!(

@@ -36,7 +36,7 @@ use super::outbox::MAX_MESSAGE;
 use super::processes::{LinkedProcesses, ProcessLink};
 use super::server::OtherUserCheck;
 use super::tunnels::{CarrierLink, PeerTunnels};
-use crate::mtls::SecuredLinks;
+use crate::mtls::{CertifiedGateway, SecuredLinks};
 
 /// How long a refused peer has to read the reason.
 const REFUSAL_READ_TIMEOUT: Duration = Duration::from_millis(500);
@@ -73,6 +73,14 @@ struct OpenedLink {
     inbound: Streaming<Frames>,
     ends: Option<SocketEnds>,
     is_encrypted: bool,
+    gateway: Option<CertifiedGateway>,
+}
+
+/// The node that a link has reached.
+pub(super) struct DialledPeer {
+    pub id: PeerId,
+    /// What its certificate says, if it is an enrolled gateway.
+    pub gateway: Option<CertifiedGateway>,
 }
 
 /// Which node to dial.
@@ -108,7 +116,7 @@ impl PeerDialler {
         &self,
         target: DialTarget<'_>,
         offsets: &Arc<Mutex<OffsetEstimator>>,
-    ) -> Result<(Arc<PeerLink>, PeerId), LinkDialError> {
+    ) -> Result<(Arc<PeerLink>, DialledPeer), LinkDialError> {
         self.dial_through(None, target, offsets).await
     }
 
@@ -118,7 +126,7 @@ impl PeerDialler {
         tunnel: Option<TcpStream>,
         target: DialTarget<'_>,
         offsets: &Arc<Mutex<OffsetEstimator>>,
-    ) -> Result<(Arc<PeerLink>, PeerId), LinkDialError> {
+    ) -> Result<(Arc<PeerLink>, DialledPeer), LinkDialError> {
         let may_carry_tunnels =
             tunnel.is_none() && target.node.is_some() && target.lane != PeerLane::Bulk;
         let identity = self.identity.borrow().clone();
@@ -151,10 +159,14 @@ impl PeerDialler {
             mut inbound,
             ends,
             is_encrypted,
+            gateway,
         } = self.connect(tunnel, target, &link).await?;
-        let (peer_hello, rest) = self.receive_hello(&mut inbound, target.address).await?;
+        let (peer_hello, rest) = self
+            .receive_hello(&mut inbound, target.address, gateway.as_ref())
+            .await?;
 
         let checked = hello::check(&identity, target.node, &peer_hello).and_then(|introduction| {
+            let introduction = introduction.certified_as(gateway.as_ref())?;
             let process_link = self.processes.register_link(
                 &introduction.peer,
                 peer_hello.process,
@@ -197,7 +209,7 @@ impl PeerDialler {
             rest,
         );
         guard.disarm();
-        Ok((link, peer))
+        Ok((link, DialledPeer { id: peer, gateway }))
     }
 
     /// Waits for the peer's hello, and returns it with the frames that followed it.
@@ -205,6 +217,7 @@ impl PeerDialler {
         &self,
         inbound: &mut Streaming<Frames>,
         address: &str,
+        gateway: Option<&CertifiedGateway>,
     ) -> Result<(Hello, Frames), LinkDialError> {
         let first =
             tokio::time::timeout(self.config.hello_timeout, read_first_message(inbound)).await;
@@ -216,7 +229,9 @@ impl PeerDialler {
             }
             FirstResponse::Refused(refusal) => {
                 increment(&self.counters.strangers);
-                self.generation.record_refusal(&refusal);
+                if gateway.is_none() {
+                    self.generation.record_refusal(&refusal);
+                }
                 Err(LinkDialError::Refused(refusal))
             }
             FirstResponse::Hello(peer_hello, rest) => Ok((peer_hello, rest)),
@@ -302,6 +317,9 @@ impl PeerDialler {
             HandshakeError::NotEncrypted => refused(NOT_ENCRYPTED.to_owned()),
         })?;
 
+        let gateway = connection.gateway.clone();
+        check_dialled_gateway(gateway.as_ref(), target)?;
+
         let mut client = PeerClient::with_origin(connection, Uri::from_static("http://peer"))
             .max_decoding_message_size(MAX_MESSAGE);
         let opened =
@@ -313,6 +331,7 @@ impl PeerDialler {
                 inbound: response.into_inner(),
                 ends,
                 is_encrypted,
+                gateway,
             }),
         }
     }
@@ -439,7 +458,9 @@ impl PeerDialler {
         match link.on_frames(frames) {
             Ok(None) => Ok(()),
             Ok(Some(refusal)) => {
-                self.generation.record_refusal(&refusal);
+                if peer.gateway.is_none() {
+                    self.generation.record_refusal(&refusal);
+                }
                 tracing::debug!(%peer, why = %refusal, "a peer takes no new calls");
                 Ok(())
             }
@@ -450,6 +471,28 @@ impl PeerDialler {
             }
         }
     }
+}
+
+/// Refuses an enrolled gateway, unless it is the very node that was dialled.
+///
+/// A caller that knows only an address wants to join, or to learn about the cluster. It must not
+/// believe anything that such a gateway says, not even a refusal.
+fn check_dialled_gateway(
+    gateway: Option<&CertifiedGateway>,
+    target: DialTarget<'_>,
+) -> Result<(), LinkDialError> {
+    let Some(gateway) = gateway.filter(|gateway| Some(gateway.node) != target.node) else {
+        return Ok(());
+    };
+
+    Err(LinkDialError::Refused(HelloRefusal {
+        reason: Reason::WrongNode,
+        text: format!(
+            "the enrolled gateway {} is at {}",
+            gateway.node, target.address
+        ),
+        recovery_generation: 0,
+    }))
 }
 
 /// The peer's first message: its hello, with the frames that came after it, or a refusal.

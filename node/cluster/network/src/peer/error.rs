@@ -21,6 +21,8 @@ pub const TRANSPORT: u32 = 0;
 const PLAIN_CODE: u32 = 1;
 /// Code of a failure whose detail is an [`ActorError`].
 const DETAILED_CODE: u32 = 3;
+/// Code of a failure for a request that its sender may not send.
+const FORBIDDEN_CODE: u32 = 4;
 
 /// Why a call has no response, and whether it may have had an effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -70,6 +72,17 @@ impl PeerFailure {
     /// effect.
     pub fn rejected(reason: impl Display) -> Self {
         Self::new(ErrorClass::Rejected, PLAIN_CODE, reason.to_string())
+    }
+
+    /// Creates the failure for a request that an enrolled gateway may not send.
+    pub fn forbidden(what: impl Display) -> Self {
+        let text = format!("this enrolled gateway may not send that: {what}");
+        Self::new(ErrorClass::Rejected, FORBIDDEN_CODE, text)
+    }
+
+    /// Whether the receiver has refused the request because of its sender.
+    pub fn is_forbidden(&self) -> bool {
+        self.code == FORBIDDEN_CODE
     }
 
     /// Creates the failure for work that the handler cannot do now. The caller may retry.

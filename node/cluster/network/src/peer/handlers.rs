@@ -51,6 +51,19 @@ where
     }
 }
 
+/// Refuses the calls of enrolled gateways, for a handler that has no declaration.
+struct MembersOnly<H>(H);
+
+impl<H: PeerHandler> PeerHandler for MembersOnly<H> {
+    fn handle(&self, call: PeerCall) -> BoxFuture<'static, Result<Bytes, PeerFailure>> {
+        if call.from.gateway.is_some() {
+            let failure = call.from.refuse(call.kind.as_str_name());
+            return Box::pin(std::future::ready(Err(failure)));
+        }
+        self.0.handle(call)
+    }
+}
+
 /// Finds the *holder* of a shared store, the storage node that all nodes of a machine use: the node
 /// in whose process that store runs.
 type HolderLookup = Box<dyn Fn() -> Option<NodeId> + Send + Sync>;
@@ -82,7 +95,8 @@ impl PeerHandlers {
 
     /// Registers `handle` for requests of type `R`.
     ///
-    /// It is called with a clone of `state`. A request that cannot be decoded is refused.
+    /// It is called with a clone of `state`. A request is refused if it cannot be decoded, or if
+    /// [`PeerRequest::SENDERS`] does not allow its sender.
     #[must_use]
     pub fn serve<S, R, L, W>(
         self,
@@ -116,7 +130,15 @@ impl PeerHandlers {
         let handler = move |PeerCall { from, body, .. }: PeerCall| {
             let state = state.clone();
             async move {
+                let sender = from.gateway.as_deref();
+                if !R::SENDERS.allows_some(sender) {
+                    return Err(from.refuse(R::ID.name()));
+                }
+
                 let result = match <R::Codec as BodyCodec<R>>::decode(body) {
+                    Ok(request) if !R::SENDERS.allows(&request, sender) => {
+                        return Err(from.refuse(R::ID.name()));
+                    }
                     Ok(request) => handle(state, from, request).await,
                     Err(reason) => Err(<R::Refusal as PeerRefusal>::malformed(reason)),
                 };
@@ -153,18 +175,26 @@ impl PeerHandlers {
         let _ = self.holder.set(Box::new(lookup));
     }
 
-    /// Registers a handler for the raw bytes of calls of `kind`. It runs to completion even if the
-    /// caller has left.
+    /// Registers a handler for the raw bytes of calls of `kind`, which only full members may send.
+    /// It runs to completion even if the caller has left.
     #[must_use]
     pub fn on(self, kind: Kind, handler: impl PeerHandler) -> Self {
-        self.register(kind, Arc::new(handler), CallCancellation::RunToCompletion)
+        self.register(
+            kind,
+            Arc::new(MembersOnly(handler)),
+            CallCancellation::RunToCompletion,
+        )
     }
 
     /// Registers a raw handler that is cancelled when its caller leaves, the call times out, or the
     /// link is lost.
     #[must_use]
     pub fn on_cancellable(self, kind: Kind, handler: impl PeerHandler) -> Self {
-        self.register(kind, Arc::new(handler), CallCancellation::CancelWithCaller)
+        self.register(
+            kind,
+            Arc::new(MembersOnly(handler)),
+            CallCancellation::CancelWithCaller,
+        )
     }
 
     fn register(

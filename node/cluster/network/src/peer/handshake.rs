@@ -19,7 +19,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 use tokio_util::either::Either;
 
 use super::RequestCaller;
-use crate::mtls::{SecuredLinks, SpiffeId};
+use crate::mtls::{CertifiedGateway, SecuredLinks, SpiffeId};
 
 /// First byte of a TLS handshake record. HTTP never begins with it.
 const TLS_HANDSHAKE_BYTE: u8 = 22;
@@ -40,6 +40,8 @@ pub(super) enum DiallerAuth {
     /// The peer has presented a valid certificate, which may name an app.
     Verified {
         app: Option<Arc<SpiffeId>>,
+        /// `None` for a full member.
+        gateway: Option<CertifiedGateway>,
         chain: Arc<[CertificateDer<'static>]>,
     },
     /// The peer is refused, and is sent nothing but this reason.
@@ -47,6 +49,14 @@ pub(super) enum DiallerAuth {
 }
 
 impl DiallerAuth {
+    /// Returns what the peer's certificate says, if the peer is an enrolled gateway.
+    pub fn gateway(&self) -> Option<&CertifiedGateway> {
+        match self {
+            DiallerAuth::Verified { gateway, .. } => gateway.as_ref(),
+            DiallerAuth::Open | DiallerAuth::Refused(_) => None,
+        }
+    }
+
     pub fn caller(&self) -> RequestCaller {
         match self {
             DiallerAuth::Verified { app, .. } => RequestCaller::Proven(app.clone()),
@@ -109,6 +119,7 @@ pub(super) async fn accept(
             let auth = match secured.verify_client(&chain) {
                 Ok(app) => DiallerAuth::Verified {
                     app: app.map(Arc::new),
+                    gateway: CertifiedGateway::from_chain(&chain),
                     chain,
                 },
                 Err(reason) => DiallerAuth::Refused(reason.to_string().into()),
@@ -156,6 +167,17 @@ pub(super) async fn connect(
             ) => HandshakeError::NotEncrypted,
             Some(_) | None => HandshakeError::Failed(format!("the TLS handshake failed: {error}")),
         })
+}
+
+/// Returns the certificates that the dialled node has shown. There are none without TLS.
+pub(super) fn dialled_chain(stream: &DialledStream) -> Vec<CertificateDer<'static>> {
+    match stream {
+        Either::Left(_) => Vec::new(),
+        Either::Right(stream) => {
+            let (_, session) = stream.get_ref();
+            session.peer_certificates().unwrap_or_default().to_vec()
+        }
+    }
 }
 
 fn as_tls_error(error: &io::Error) -> Option<&TlsError> {

@@ -17,11 +17,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use callboard_proto::peer::{self as wire, Reason};
-use callboard_types::{ClusterId, NodeId, Timestamp};
+use callboard_types::{ClusterId, GatewayIdentity, NodeId, Timestamp};
 use tokio::sync::watch;
 
 use super::config::PeerLane;
-use crate::mtls::SpiffeId;
+use crate::mtls::{CertifiedGateway, SpiffeId};
 use crate::protocol::latest_protocol;
 
 /// The maximum length of the name of a cluster or a node.
@@ -59,6 +59,9 @@ pub struct PeerId {
     /// The app that the peer's certificate names. Unlike the other fields it is verified. `None`
     /// when links are not encrypted, and for nodes that this one has dialled.
     pub app: Option<Arc<SpiffeId>>,
+    /// The identity in the peer's certificate if it is an enrolled gateway, whose `node` is then
+    /// verified, too. `None` for a full member.
+    pub gateway: Option<Arc<GatewayIdentity>>,
 }
 
 impl fmt::Display for PeerId {
@@ -107,6 +110,31 @@ pub(super) struct PeerIntroduction {
     pub peer: PeerId,
     pub lane: PeerLane,
     pub wall: Timestamp,
+}
+
+impl PeerIntroduction {
+    /// Adds the identity of an enrolled gateway, which must be the node that its certificate names.
+    pub fn certified_as(
+        mut self,
+        gateway: Option<&CertifiedGateway>,
+    ) -> Result<Self, HelloRefusal> {
+        let Some(gateway) = gateway else {
+            return Ok(self);
+        };
+        if gateway.node != self.peer.node {
+            return Err(HelloRefusal {
+                reason: Reason::Unverified,
+                text: format!(
+                    "its certificate is that of node {}, not of {}",
+                    gateway.node, self.peer.node
+                ),
+                recovery_generation: 0,
+            });
+        }
+
+        self.peer.gateway = Some(gateway.identity.clone());
+        Ok(self)
+    }
 }
 
 /// Builds this node's hello.
@@ -169,6 +197,7 @@ pub(super) fn check(
         cluster,
         recovery_generation: hello.generation,
         app: None,
+        gateway: None,
     };
     check_same_cluster(local, &hello.cluster_name, &peer)?;
 
@@ -294,9 +323,10 @@ impl GenerationSeen {
         });
     }
 
-    /// Records the generation from a hello, if the peer is certainly in the same cluster.
+    /// Records the generation from a hello, if the peer is certainly a full member of the same
+    /// cluster. A higher generation stops this node, so an enrolled gateway must not announce one.
     pub fn record_peer(&self, local: &NodeIdentity, peer: &PeerId) {
-        if local.cluster.is_some() && local.cluster == peer.cluster {
+        if local.cluster.is_some() && local.cluster == peer.cluster && peer.gateway.is_none() {
             self.record(peer.recovery_generation);
         }
     }

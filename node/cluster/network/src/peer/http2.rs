@@ -18,13 +18,14 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::SendRequest;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::Service;
 
 use super::handshake::{self, HandshakeError};
 use super::outbox::MAX_MESSAGE;
-use crate::mtls::SecuredLinks;
+use crate::mtls::{CertifiedGateway, SecuredLinks};
 
 /// The flow-control window for the requests of a link, which carry snapshots and entries.
 const REQUEST_WINDOW: u32 = 4 << 20;
@@ -80,7 +81,11 @@ pub(super) struct KeepAlive {
 }
 
 /// The client side of a connection.
-pub(super) struct RequestConnection(SendRequest<Body>);
+pub(super) struct RequestConnection {
+    sender: SendRequest<Body>,
+    /// What the other node's certificate says, if that node is an enrolled gateway.
+    pub gateway: Option<CertifiedGateway>,
+}
 
 impl Service<Request<Body>> for RequestConnection {
     type Response = Response<Incoming>;
@@ -88,15 +93,16 @@ impl Service<Request<Body>> for RequestConnection {
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, hyper::Error>> + Send>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), hyper::Error>> {
-        self.0.poll_ready(cx)
+        self.sender.poll_ready(cx)
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        Box::pin(self.0.send_request(request))
+        Box::pin(self.sender.send_request(request))
     }
 }
 
-/// Begins TLS and HTTP/2 on `stream`. The connection ends when `cut` is cancelled.
+/// Begins TLS and HTTP/2 on `stream`. The connection ends when `cut` is cancelled. A
+/// revocation of the other node cancels it.
 pub(super) async fn connect(
     stream: TcpStream,
     secured: Option<&SecuredLinks>,
@@ -105,6 +111,12 @@ pub(super) async fn connect(
     tasks: &Tasks,
 ) -> Result<RequestConnection, HandshakeError> {
     let stream = handshake::connect(stream, secured).await?;
+    let chain = handshake::dialled_chain(&stream);
+    let gateway = CertifiedGateway::from_chain(&chain);
+    if let (Some(secured), Some(_)) = (secured, &gateway) {
+        let cutting = cut_when_distrusted(secured.clone(), chain, cut.clone(), tasks.clone());
+        tasks.spawn(TaskKind::Work, "peer-revocation", cutting);
+    }
 
     let mut builder = hyper::client::conn::http2::Builder::new(TaskSpawner(tasks.clone()));
     builder
@@ -132,7 +144,21 @@ pub(super) async fn connect(
         }
     });
 
-    Ok(RequestConnection(sender))
+    Ok(RequestConnection { sender, gateway })
+}
+
+async fn cut_when_distrusted(
+    secured: SecuredLinks,
+    chain: Vec<CertificateDer<'static>>,
+    cut: CancellationToken,
+    tasks: Tasks,
+) {
+    tokio::select! {
+        biased;
+        () = cut.cancelled() => {}
+        () = tasks.stopping() => {}
+        () = secured.until_distrusted(&chain) => cut.cancel(),
+    }
 }
 
 /// Returns a connection builder with the settings of the accepting side.

@@ -7,13 +7,15 @@ use std::fmt::Display;
 
 use bytes::Bytes;
 use callboard_proto::calls as wire;
+use callboard_proto::count_fields;
 use callboard_proto::peer::Kind;
 use callboard_raft::Storable;
-use prost::Message;
+use prost::{Message, Name};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::error::{PeerError, PeerFailure};
+use super::senders::AllowedSenders;
 
 /// Declares a call to a node, or to a service at the owner of a partition. `Self` is the request.
 ///
@@ -23,6 +25,8 @@ use super::error::{PeerError, PeerFailure};
 pub trait PeerRequest<Local = ()>: Sized + Send + Sync + 'static {
     /// Selects the handler. It is unique, and never changes.
     const ID: PeerCallId;
+    /// The nodes that may send it. The receiver refuses all others.
+    const SENDERS: AllowedSenders<Self>;
     /// Whether the handler is cancelled when the caller leaves.
     const CANCELLATION: CallCancellation = CallCancellation::CancelWithCaller;
     /// The handler's response on success. The handler must limit its size.
@@ -95,6 +99,48 @@ impl<M: Message + Default> BodyCodec<M> for ProtobufBodies {
     }
 }
 
+/// Supplies the codec of a protobuf call whose declaration names none.
+#[doc(hidden)]
+pub type CodecOrDefault<C = ProtobufBodies> = C;
+
+/// The codec for protobuf messages with lists that an enrolled gateway may send, as a request or
+/// as a response.
+///
+/// It limits their fields, because their size does not limit their memory: an entry of two bytes
+/// can become a struct of two hundred.
+pub struct FieldLimitedBodies;
+
+impl FieldLimitedBodies {
+    /// The maximum number of fields in a message, including nested ones.
+    pub const MAX_FIELDS: u64 = 1_000_000;
+
+    /// Checks an encoded `M` without decoding it.
+    ///
+    /// # Errors
+    ///
+    /// It has more than [`Self::MAX_FIELDS`].
+    pub fn check<M: Name>(encoded: &[u8]) -> Result<(), UndecodableBody> {
+        let is_short = encoded.len() as u64 <= Self::MAX_FIELDS;
+        let count = || count_fields(&M::full_name(), encoded, Self::MAX_FIELDS + 1);
+        if is_short || count() <= Self::MAX_FIELDS {
+            Ok(())
+        } else {
+            Err(UndecodableBody::TooManyFields)
+        }
+    }
+}
+
+impl<M: Name + Default> BodyCodec<M> for FieldLimitedBodies {
+    fn encode(value: &M) -> Bytes {
+        <ProtobufBodies as BodyCodec<M>>::encode(value)
+    }
+
+    fn decode(body: Bytes) -> Result<M, UndecodableBody> {
+        Self::check::<M>(&body)?;
+        <ProtobufBodies as BodyCodec<M>>::decode(body)
+    }
+}
+
 /// A body in the format of records on disk: a version byte, then the message.
 pub struct StoredBody<T>(pub T);
 
@@ -132,6 +178,9 @@ pub enum UndecodableBody {
     /// The bytes are not the protobuf message.
     #[error(transparent)]
     Message(prost::DecodeError),
+    /// The message exceeds [`FieldLimitedBodies::MAX_FIELDS`].
+    #[error("the message has too many fields")]
+    TooManyFields,
     /// The bytes are not the JSON of the type.
     #[error(transparent)]
     Json(serde_json::Error),
@@ -200,4 +249,21 @@ pub(crate) fn decode_response<R: PeerRequest<L>, L>(body: Bytes) -> Result<R::Re
         tracing::warn!(kind = ?R::ID, why = %reason, "the answer of another node cannot be decoded");
         PeerError::Lost(reason.to_string())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_with_too_many_fields_is_not_decoded() {
+        // Each `[0x0a, 0]` is an empty entry of the list of types.
+        let decode = |entries: u64| -> Result<wire::Hosted, _> {
+            FieldLimitedBodies::decode([0x0a, 0].repeat(entries as usize).into())
+        };
+
+        assert!(decode(FieldLimitedBodies::MAX_FIELDS).is_ok());
+        let refused = decode(FieldLimitedBodies::MAX_FIELDS + 1);
+        assert!(matches!(refused, Err(UndecodableBody::TooManyFields)));
+    }
 }

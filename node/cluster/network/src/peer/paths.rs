@@ -97,6 +97,14 @@ pub(super) enum PacketAction {
     Drop,
 }
 
+/// Whether one of `nodes` is on the path, and is not one of its ends.
+pub(super) fn has_relay_in(path: &[u64], nodes: &BTreeSet<NodeId>) -> bool {
+    match path {
+        [_, relays @ .., _] => relays.iter().any(|relay| nodes.contains(&NodeId(*relay))),
+        [] | [_] => false,
+    }
+}
+
 /// Decides what to do with a packet that the neighbour `from` has sent. Only members of the cluster
 /// send, relay and receive packets.
 pub(super) fn route_packet(
@@ -180,6 +188,15 @@ mod tests {
                 expected,
                 "{path:?}"
             );
+        }
+    }
+
+    #[test]
+    fn only_a_node_between_the_ends_of_a_path_is_a_relay() {
+        let gateways = BTreeSet::from([NodeId(7)]);
+        assert!(has_relay_in(&[1, 7, 2], &gateways));
+        for path in [&[7, 1, 2][..], &[1, 2, 7], &[7], &[]] {
+            assert!(!has_relay_in(path, &gateways), "{path:?}");
         }
     }
 }

@@ -101,6 +101,7 @@ mod tests {
             cluster: None,
             recovery_generation: 0,
             app: None,
+            gateway: None,
         };
         let first = processes.register_link(&peer(1), 10, "here").unwrap();
         let second = processes.register_link(&peer(1), 10, "there").unwrap();

@@ -34,14 +34,15 @@ use self::lane::{LaneKeeperGuard, LaneSlot, LaneState, LinkWaiter};
 use super::calls::{CallResult, CallSubmitError};
 use super::config::PeerLane;
 use super::counters::increment;
-use super::dial::{DialTarget, LinkDialError, PeerDialler};
+use super::dial::{DialTarget, DialledPeer, LinkDialError, PeerDialler};
 use super::directory::AddressDirectory;
 use super::error::{PeerError, PeerFailure};
-use super::hello::{NodeIdentity, PeerId};
+use super::hello::NodeIdentity;
 use super::link::PeerLink;
 use super::offset::{ClockOffset, OffsetEstimator};
 use super::paths::LinkRoute;
 use super::tunnels::{self, PeerTunnels};
+use crate::mtls::until_expired;
 
 /// The outbound links of this node, by peer and lane.
 pub(super) struct RemoteNodes {
@@ -74,7 +75,7 @@ struct RemoteNode {
 /// A newly established link.
 struct EstablishedLink {
     link: Arc<PeerLink>,
-    peer: PeerId,
+    peer: DialledPeer,
     route: LinkRoute,
 }
 
@@ -84,6 +85,8 @@ enum LinkEnding {
     Lost,
     /// This node's identity has changed.
     IdentityChanged,
+    /// The other node is an enrolled gateway, and must show its renewed certificate.
+    CertificateExpired,
     Idle,
 }
 
@@ -92,6 +95,7 @@ impl LinkEnding {
         match self {
             LinkEnding::Lost => "the link was lost",
             LinkEnding::IdentityChanged => "this node's identity has changed",
+            LinkEnding::CertificateExpired => "the certificate of the node has expired",
             LinkEnding::Idle => "the link was not used",
         }
     }
@@ -465,6 +469,9 @@ impl RemoteNodes {
                 changed = identity.changed() => {
                     break changed.map_or(LinkEnding::Lost, |()| LinkEnding::IdentityChanged);
                 }
+                () = until_expired(active.peer.gateway.as_ref()) => {
+                    break LinkEnding::CertificateExpired;
+                }
                 () = active.link.idle(self.dialler.config.idle_timeout), if lane != PeerLane::Raft => {
                     break LinkEnding::Idle;
                 }
@@ -498,7 +505,7 @@ impl RemoteNodes {
             };
 
             if !remote.has_warned.swap(true, Ordering::Relaxed) {
-                let peer = &tunnelled.peer;
+                let peer = &tunnelled.peer.id;
                 let addresses = self.directory.addresses(remote.node).join(", ");
                 tracing::warn!(
                     why = error.text(),
@@ -550,7 +557,8 @@ impl RemoteNodes {
             .dial_through(Some(stream), target, &remote.offsets)
             .await
             .ok()?;
-        tracing::debug!(%peer, lane = lane.name(), ?route, "a link was made through a tunnel");
+        let id = &peer.id;
+        tracing::debug!(peer = %id, lane = lane.name(), ?route, "a link was made through a tunnel");
         Some(EstablishedLink { link, peer, route })
     }
 
@@ -569,9 +577,10 @@ impl RemoteNodes {
             };
             match self.dialler.dial(target, &remote.offsets).await {
                 Ok((link, peer)) => {
-                    tracing::debug!(%peer, lane = lane.name(), address, "a link was made");
+                    let id = &peer.id;
+                    tracing::debug!(peer = %id, lane = lane.name(), address, "a link was made");
                     if remote.has_warned.swap(false, Ordering::Relaxed) {
-                        tracing::info!("this node can connect to {peer} at TCP {address} again");
+                        tracing::info!("this node can connect to {id} at TCP {address} again");
                     }
                     return Ok(EstablishedLink {
                         link,

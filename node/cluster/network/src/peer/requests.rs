@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use callboard_types::GatewayIdentity;
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 
@@ -37,6 +38,11 @@ pub fn caller<B>(request: &http::Request<B>) -> RequestCaller {
         .get()
         .cloned()
         .unwrap_or(RequestCaller::Unproven)
+}
+
+/// Returns the proven identity of the sender of a request, if that is an enrolled gateway.
+pub fn calling_gateway<B>(request: &http::Request<B>) -> Option<Arc<GatewayIdentity>> {
+    request.extensions().get().cloned()
 }
 
 /// The path prefix of invocations. The rest of the path is for the app.

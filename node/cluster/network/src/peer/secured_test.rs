@@ -241,13 +241,14 @@ async fn an_answer_that_waits_on_an_open_link_is_not_sent_when_the_permissive_ti
             cluster: None,
             recovery_generation: 0,
             app: None,
+            gateway: None,
         };
         let (limits, first) = (
             PeerConfig::default().calls,
             callboard_proto::peer::Frame::default(),
         );
         let session = PeerSession::new(
-            Arc::new(peer),
+            (Arc::new(peer), None),
             limits,
             Arc::new(echo()),
             Tasks::new(),
@@ -257,7 +258,7 @@ async fn an_answer_that_waits_on_an_open_link_is_not_sent_when_the_permissive_ti
         let place = Arc::new(tokio::sync::Semaphore::new(1))
             .try_acquire_owned()
             .unwrap();
-        SessionOutbound::session(session, place, permitted_by)
+        SessionOutbound::session(session, (place, None), permitted_by)
     };
     let [mut early, mut late, mut encrypted] =
         [Some(secured.clone()), Some(secured.clone()), None].map(waiting);

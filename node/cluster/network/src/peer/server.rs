@@ -16,13 +16,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use callboard_base::clock;
+use callboard_base::shares::{FairPermit, FairShares};
 use callboard_base::sockets::{BoundTcp, TcpListener, TcpStream};
 use callboard_base::tasks::{self, Tasks};
 use callboard_http::client::egress;
 use callboard_http::server::{ConnectionSlot, ConnectionTable, HeaderGuard};
 use callboard_proto::peer::frame::Content;
 use callboard_proto::peer::peer_server::{Peer, PeerServer};
-use callboard_proto::peer::{Frame, Frames, Hello, Reason};
+use callboard_proto::peer::{EnrolRequest, Frame, Frames, GatewayCertificate, Hello, Reason};
 use callboard_types::NodeId;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -35,10 +36,12 @@ use tonic::codegen::Service;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::reader::{FrameReader, read_hello};
+use super::backlog::ResponseBacklogs;
 use super::config::{PeerConfig, PeerLane};
 use super::counters::{LinkCounters, increment};
 use super::dial::{LinkSecurity, PeerDialler};
 use super::directory::AddressDirectory;
+use super::enrolment::EnrolmentHandler;
 use super::handlers::PeerHandlers;
 use super::handshake::{self, AcceptedStream, DiallerAuth, RefusedDialler};
 use super::hello::{self, GenerationSeen, HelloRefusal, NodeIdentity, PeerIntroduction};
@@ -49,7 +52,7 @@ use super::session::{PeerSession, SessionOutbound};
 use super::traffic::{OpenRequest, RequestTraffic};
 use super::tunnels::{self, CarrierLink, PeerTunnels};
 use crate::foreign::{ForeignContact, ForeignContacts};
-use crate::mtls::SecuredLinks;
+use crate::mtls::{SecuredLinks, until_expired};
 
 /// How long unencrypted invocations may continue once the switch to mTLS is complete.
 const PLAINTEXT_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -88,6 +91,12 @@ pub(super) struct LinkAcceptor {
     /// The contacts from other clusters. See
     /// [`NodeLinks::foreign_contacts`](super::NodeLinks::foreign_contacts).
     pub foreign: ForeignContacts,
+    pub enrolments: Arc<OnceLock<Arc<dyn EnrolmentHandler>>>,
+    /// The connections and links of enrolled gateways, by namespace. Some always stay for the other
+    /// namespaces, and for full members.
+    gateway_connections: Arc<FairShares>,
+    gateway_links: Arc<FairShares>,
+    backlogs: ResponseBacklogs,
     /// Refused peers, by id or by IP address, with the reason.
     refused_peers: Arc<Mutex<HashSet<(String, String)>>>,
     refused_connections: Arc<Semaphore>,
@@ -116,6 +125,10 @@ impl LinkAcceptor {
         Self {
             connections: ConnectionTable::new(config.accepted_connections),
             links: Arc::new(Semaphore::new(config.accepted_links)),
+            gateway_connections: FairShares::new(config.accepted_connections / 8 * 7),
+            gateway_links: FairShares::new(config.accepted_links / 8 * 7),
+            backlogs: ResponseBacklogs::default(),
+            enrolments: Arc::default(),
             config,
             identity,
             secured,
@@ -197,6 +210,9 @@ impl LinkAcceptor {
         }
     }
 }
+
+/// The enrolled gateways of a namespace have their share of the connections or links.
+struct ShareUsedUp;
 
 /// One listener with its handlers, or one of its connections.
 #[derive(Clone)]
@@ -330,6 +346,10 @@ impl PeerListener {
             return;
         };
 
+        let Ok(_gateway_share) = self.take_gateway_share(&self.acceptor.gateway_connections) else {
+            return;
+        };
+
         let ending = self.acceptor.closing.child_token();
         let has_link = Arc::<AtomicBool>::default();
         let distrusted = self.wait_until_distrusted(secured.as_ref(), from, &ending, &has_link);
@@ -338,6 +358,22 @@ impl PeerListener {
             () = distrusted => {}
             () = self.serve(stream, slot.clone(), &ending, has_link.clone()) => {}
         }
+    }
+
+    /// Takes a permit for the namespace of an enrolled gateway. Other peers need none.
+    fn take_gateway_share(
+        &self,
+        shares: &Arc<FairShares>,
+    ) -> Result<Option<FairPermit>, ShareUsedUp> {
+        let Some(gateway) = self.auth.gateway() else {
+            return Ok(None);
+        };
+
+        let Some(permit) = shares.try_acquire(&gateway.identity.namespace) else {
+            increment(&self.acceptor.counters.links_too_many);
+            return Err(ShareUsedUp);
+        };
+        Ok(Some(permit))
     }
 
     /// Resolves when the connection must close, because the peer's certificate is no longer trusted
@@ -350,8 +386,17 @@ impl PeerListener {
         has_link: &AtomicBool,
     ) {
         match (secured, &self.auth) {
-            (Some(secured), DiallerAuth::Verified { chain, .. }) => {
-                secured.no_longer_trusted(chain).await
+            (Some(secured), DiallerAuth::Verified { chain, gateway, .. }) => {
+                let end_at_expiry = async {
+                    until_expired(gateway.as_ref()).await;
+                    ending.cancel();
+                    std::future::pending().await
+                };
+                tokio::select! {
+                    biased;
+                    () = secured.until_distrusted(chain) => {}
+                    () = end_at_expiry => {}
+                }
             }
             (Some(secured), DiallerAuth::Open) => {
                 secured.no_longer_permissive().await;
@@ -370,7 +415,8 @@ impl PeerListener {
 
         tracing::warn!(
             %from,
-            "a node has missed changes of the cluster's keys; its connection is closed"
+            "a node is revoked, or has missed changes of the cluster's keys; its connection is \
+             closed"
         );
     }
 
@@ -439,6 +485,9 @@ impl PeerListener {
                 let is_ending = ending.is_cancelled() && !self.acceptor.closing.is_cancelled();
                 if caller != RequestCaller::Unproven {
                     request.extensions_mut().insert(caller.clone());
+                }
+                if let Some(gateway) = self.auth.gateway() {
+                    request.extensions_mut().insert(gateway.identity.clone());
                 }
 
                 async move {
@@ -525,6 +574,7 @@ impl PeerListener {
     fn record_if_foreign(&self, local_identity: &NodeIdentity, peer_hello: &Hello) {
         let acceptor = &self.acceptor;
         if let Some(from) = self.from
+            && self.auth.gateway().is_none()
             && hello::is_foreign(local_identity, peer_hello)
         {
             acceptor.foreign.record(match self.auth {
@@ -557,6 +607,7 @@ impl PeerListener {
         }
 
         let checked = hello::check(local_identity, None, peer_hello).and_then(|introduction| {
+            let introduction = introduction.certified_as(self.auth.gateway())?;
             let from = self.from.map_or_else(String::new, |from| from.to_string());
             let process_link =
                 acceptor
@@ -595,6 +646,22 @@ fn forbidden() -> http::Response<tonic::body::Body> {
 impl Peer for PeerListener {
     type LinkStream = SessionOutbound;
 
+    async fn enrol(
+        &self,
+        request: Request<EnrolRequest>,
+    ) -> Result<Response<GatewayCertificate>, Status> {
+        // The address of a tunnel is what its origin has announced, and must not be in the audit log.
+        if self.is_tunnel {
+            return Err(Status::unavailable("a gateway enrols only at the port"));
+        }
+        let (Some(issuer), Some(client)) = (self.acceptor.enrolments.get(), self.from) else {
+            return Err(Status::unavailable("this node has no cluster yet"));
+        };
+
+        let certificate = issuer.enrol(client, request.into_inner()).await?;
+        Ok(Response::new(certificate))
+    }
+
     async fn link(
         &self,
         request: Request<Streaming<Frames>>,
@@ -627,6 +694,9 @@ impl Peer for PeerListener {
         if acceptor.closing.is_cancelled() {
             return busy("the node is stopping");
         }
+        let Ok(gateway_share) = self.take_gateway_share(&acceptor.gateway_links) else {
+            return busy("the gateways of this namespace have too many links");
+        };
         let Ok(link_permit) = acceptor.links.clone().try_acquire_owned() else {
             increment(&acceptor.counters.links_too_many);
             return busy("too many links");
@@ -647,8 +717,12 @@ impl Peer for PeerListener {
             None,
             clock::wall(),
         ));
+        let backlog = peer
+            .gateway
+            .as_ref()
+            .map(|gateway| acceptor.backlogs.for_namespace(&gateway.namespace));
         let session = PeerSession::new(
-            Arc::new(peer),
+            (Arc::new(peer), backlog),
             acceptor.config.lane(lane).clone(),
             self.handlers.clone(),
             acceptor.tasks.clone(),
@@ -667,6 +741,7 @@ impl Peer for PeerListener {
             lane,
             identity,
             carrier,
+            gateway: self.auth.gateway().cloned(),
             _process_link: process_link,
         };
         acceptor
@@ -678,7 +753,7 @@ impl Peer for PeerListener {
         let permitted_by = if is_unencrypted { secured } else { None };
         Ok(Response::new(SessionOutbound::session(
             session,
-            link_permit,
+            (link_permit, gateway_share),
             permitted_by,
         )))
     }

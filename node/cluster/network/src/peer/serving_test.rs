@@ -414,7 +414,7 @@ async fn large_bodies_beyond_the_limit_are_refused() {
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Double(u32);
 
-crate::declare_calls! { "double": Double => u32; }
+crate::declare_calls! { "double" from Members: Double => u32; }
 
 fn doubling() -> PeerHandlers {
     PeerHandlers::new().serve_query(|Double(number): Double| number * 2)

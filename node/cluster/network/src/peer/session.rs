@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
+use callboard_base::shares::FairPermit;
 use callboard_base::tasks::{self, Tasks};
 use callboard_proto::peer::frame::Content;
 use callboard_proto::peer::{Frame, Frames, Pong, TunnelPacket};
@@ -29,6 +30,7 @@ use tokio::sync::Notify;
 use tonic::Status;
 
 use super::assembly::{BodyAssembler, FirstFrame, ProtocolViolation};
+use super::backlog::ResponseBacklog;
 use super::config::LaneLimits;
 use super::counters::{LinkCounters, increment};
 use super::error::PeerFailure;
@@ -38,12 +40,16 @@ use super::messages::CallCancellation;
 use super::outbox::{FrameHead, FrameOutbox};
 use crate::mtls::SecuredLinks;
 
+/// The place of a link among all links, and among those of enrolled gateways.
+type LinkPermits = (tokio::sync::OwnedSemaphorePermit, Option<FairPermit>);
 type PeerHandlerResult = Result<Bytes, PeerFailure>;
 type PendingWork = CatchUnwind<AssertUnwindSafe<BoxFuture<'static, PeerHandlerResult>>>;
 
 /// An accepted link, with its running calls and queued responses.
 pub(super) struct PeerSession {
     peer: Arc<PeerId>,
+    /// `None` for a full member.
+    backlog: Option<ResponseBacklog>,
     limits: LaneLimits,
     handlers: Arc<PeerHandlers>,
     tasks: Tasks,
@@ -83,7 +89,7 @@ pub(super) struct RequestHead {
 
 impl PeerSession {
     pub fn new(
-        peer: Arc<PeerId>,
+        (peer, backlog): (Arc<PeerId>, Option<ResponseBacklog>),
         limits: LaneLimits,
         handlers: Arc<PeerHandlers>,
         tasks: Tasks,
@@ -102,6 +108,7 @@ impl PeerSession {
 
         Arc::new(Self {
             peer,
+            backlog,
             limits,
             handlers,
             tasks,
@@ -259,7 +266,7 @@ impl PeerSession {
         match work.poll_unpin(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(outcome) => {
                 self.state.lock().running -= 1;
-                return Some((call, flatten_panic(outcome)));
+                return Some((call, self.count_response(flatten_panic(outcome))));
             }
             Poll::Pending => {}
         }
@@ -325,8 +332,24 @@ impl PeerSession {
             return Err(self.busy("too many calls are running"));
         }
 
+        if self.backlog.as_ref().is_some_and(ResponseBacklog::is_full) {
+            return Err(self.busy("too many responses wait for the gateways of this namespace"));
+        }
+
         state.running += 1;
         Ok(())
+    }
+
+    /// Adds a response to the backlog of an enrolled gateway, or replaces it if that overflows.
+    fn count_response(&self, outcome: PeerHandlerResult) -> PeerHandlerResult {
+        let Some(backlog) = &self.backlog else {
+            return outcome;
+        };
+
+        backlog.admit(outcome?).ok_or_else(|| {
+            let text = "the response was dropped, because too many others wait";
+            PeerFailure::transport(ErrorClass::Unknown, text)
+        })
     }
 
     fn busy(&self, reason: &str) -> PeerFailure {
@@ -426,6 +449,7 @@ struct HandlerSlot {
 
 impl HandlerSlot {
     fn respond(self, outcome: PeerHandlerResult) {
+        let outcome = self.session.count_response(outcome);
         self.session
             .change_and_wake(|state| state.queue_response(self.call, outcome));
     }
@@ -467,7 +491,7 @@ pub(super) enum SessionOutbound {
 pub(super) struct SessionGuard {
     session: Arc<PeerSession>,
     /// Counts the link as open until the stream ends.
-    _link: tokio::sync::OwnedSemaphorePermit,
+    _link: LinkPermits,
     /// The node's mTLS state, if it has mTLS and this link is unencrypted. The stream ends when the
     /// node is no longer permissive, that is, has completed its switch to mTLS.
     permitted_by: Option<SecuredLinks>,
@@ -476,7 +500,7 @@ pub(super) struct SessionGuard {
 impl SessionOutbound {
     pub fn session(
         session: Arc<PeerSession>,
-        link: tokio::sync::OwnedSemaphorePermit,
+        link: LinkPermits,
         permitted_by: Option<SecuredLinks>,
     ) -> Self {
         Self::Session(SessionGuard {

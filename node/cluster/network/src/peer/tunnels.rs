@@ -68,6 +68,8 @@ pub(super) struct PeerTunnels(Arc<Mutex<TunnelTable>>);
 struct TunnelTable {
     /// The nodes that the cluster's log names.
     members: BTreeSet<NodeId>,
+    /// The members that must not relay packets, because they could forge their origins.
+    enrolled_gateways: BTreeSet<NodeId>,
     carriers: PacketCarriers,
     neighbour_lists: NeighbourLists,
     ends: BTreeMap<TunnelKey, TunnelEnd>,
@@ -87,6 +89,7 @@ impl PeerTunnels {
     pub fn new(local: NodeId) -> Self {
         Self(Arc::new(Mutex::new(TunnelTable {
             members: BTreeSet::new(),
+            enrolled_gateways: BTreeSet::new(),
             carriers: PacketCarriers::new(local),
             neighbour_lists: NeighbourLists::default(),
             ends: BTreeMap::new(),
@@ -102,6 +105,10 @@ impl PeerTunnels {
 
     pub fn set_members(&self, members: BTreeSet<NodeId>) {
         self.0.lock().members = members;
+    }
+
+    pub fn set_enrolled_gateways(&self, gateways: BTreeSet<NodeId>) {
+        self.0.lock().enrolled_gateways = gateways;
     }
 
     /// Uses a direct link with `node` for packets, until the result is dropped.
@@ -286,7 +293,9 @@ impl TunnelTable {
 
     /// Relays a packet, or handles it if its path ends at this node.
     fn on_packet(&mut self, link: CarrierKey, packet: &TunnelPacket, now: Instant) {
-        if packet.encoded_len() > MAX_PACKET {
+        if packet.encoded_len() > MAX_PACKET
+            || paths::has_relay_in(&packet.path, &self.enrolled_gateways)
+        {
             return;
         }
 
@@ -339,6 +348,7 @@ impl TunnelTable {
                     ..reply_packet(packet, TunnelStep::Neighbours)
                 });
             }
+            TunnelStep::Neighbours if self.enrolled_gateways.contains(&origin) => {}
             TunnelStep::Neighbours => {
                 let listed = packet
                     .neighbours
@@ -358,7 +368,15 @@ impl TunnelTable {
     }
 
     fn on_open(&mut self, key: TunnelKey, packet: &TunnelPacket, now: Instant) {
-        let has_capacity = self.ends.len() < MAX_TUNNELS;
+        // Enrolled gateways leave half of the tunnels to full members.
+        let (origin, _tunnel_number) = key;
+        let is_enrolled = self.enrolled_gateways.contains(&origin);
+        let has_capacity = self.ends.len()
+            < if is_enrolled {
+                MAX_TUNNELS / 2
+            } else {
+                MAX_TUNNELS
+            };
         let Entry::Vacant(entry) = self.ends.entry(key) else {
             return;
         };

@@ -34,6 +34,7 @@ fn sample() -> NodeAnnouncement {
         disk_slow: false,
         data_corrupt: false,
         has_problems: false,
+        enrolled: None,
         missed_firings: "".into(),
         subscriptions: 0,
         app_id: "".into(),
@@ -292,6 +293,10 @@ fn announcement() -> impl Strategy<Value = NodeAnnouncement> {
                 disk_slow: recovery % 3 == 1,
                 data_corrupt: recovery % 3 == 1,
                 has_problems: recovery % 3 == 1,
+                enrolled: (recovery % 2 == 1).then_some(ViewEnrolment {
+                    role: GatewayRole::Ingress,
+                    proof: Some(callboard_types::ProofId(recovery)),
+                }),
                 missed_firings: if recovery % 5 == 0 { "Cat=latest" } else { "" }.into(),
                 subscriptions: recovery % 3,
                 app_id: "shop".into(),
@@ -320,4 +325,49 @@ proptest! {
         keys.insert("me".into(), String::from_utf8(me).unwrap());
         decoded(&keys);
     }
+}
+
+#[test]
+fn an_enrolled_gateway_announces_its_own_app_and_nothing_about_the_cluster() {
+    let identity = GatewayIdentity {
+        role: GatewayRole::Sidecar,
+        namespace: "dev".to_owned(),
+        app_id: "blog".to_owned(),
+        proof: callboard_types::ProofId(1),
+    };
+    let app = |id: &str| ViewApp {
+        id: id.into(),
+        healthy: true,
+        ready: true,
+    };
+    let enrolment = |role, proof| ViewEnrolment {
+        role,
+        proof: Some(callboard_types::ProofId(proof)),
+    };
+    let claimed = NodeAnnouncement {
+        role: ViewRole::Storage,
+        enrolled: Some(enrolment(GatewayRole::Ingress, 2)),
+        namespace: "prod".into(),
+        app_id: "bank".into(),
+        app: Some(app("bank")),
+        types: [("Account".into(), 7)].into(),
+        owned: [(PartitionId(0), Epoch(u64::MAX))].into(),
+        recovery: 9,
+        topics_at_limit: true,
+        disk_short: true,
+        ..NodeAnnouncement::default()
+    };
+
+    let restricted = claimed.restrict_to_gateway(&identity);
+
+    let expected = NodeAnnouncement {
+        enrolled: Some(enrolment(GatewayRole::Sidecar, 1)),
+        namespace: "dev".into(),
+        app_id: "blog".into(),
+        app: Some(app("blog")),
+        types: [("Account".into(), 7)].into(),
+        ..NodeAnnouncement::default()
+    };
+    assert_eq!(restricted, expected);
+    assert!(restricted.redacted().types.is_empty());
 }

@@ -37,6 +37,7 @@ fn the_hello_of_a_member_is_accepted() {
         cluster: Some(CLUSTER),
         recovery_generation: 3,
         app: None,
+        gateway: None,
     };
     assert_eq!(
         known,

@@ -1,6 +1,6 @@
 //! Reads an accepted link: first the peer's hello, which names it, then its frames until the link
-//! ends. The peer is *dismissed*, that is told to send no more calls, when this node stops or the
-//! two are no longer in one cluster.
+//! ends. The peer is *dismissed*, that is told to send no more calls, when this node stops, the two
+//! are no longer in one cluster, or the peer is an enrolled gateway whose certificate has expired.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tonic::{Status, Streaming};
 
 use super::LinkAcceptor;
+use crate::mtls::{CertifiedGateway, until_expired};
 use crate::peer::config::PeerLane;
 use crate::peer::counters::increment;
 use crate::peer::hello::{self, HelloRefusal, NodeIdentity};
@@ -41,6 +42,7 @@ pub(super) struct FrameReader {
     pub lane: PeerLane,
     pub identity: watch::Receiver<Arc<NodeIdentity>>,
     pub carrier: Option<CarrierLink>,
+    pub gateway: Option<CertifiedGateway>,
     pub _process_link: ProcessLink,
 }
 
@@ -130,12 +132,9 @@ impl FrameReader {
         tokio::select! {
             biased;
             () = cut.cancelled() => {}
-            () = closing.cancelled() => {
-                let recovery_generation = self.identity.borrow().recovery_generation;
-                let text = "the node is stopping".to_owned();
-                let refusal = HelloRefusal { reason: Reason::Busy, text, recovery_generation };
-                self.session.dismiss(&refusal);
-                cut.cancelled().await;
+            () = closing.cancelled() => self.drain("the node is stopping").await,
+            () = until_expired(self.gateway.as_ref()) => {
+                self.drain("the certificate of the link has expired").await;
             }
             refusal = became_incompatible => {
                 self.acceptor.record_refusal(self.session.peer().node, &refusal);
@@ -144,6 +143,17 @@ impl FrameReader {
                 let _ = tokio::time::timeout(DISMISSAL_TIMEOUT, cut.cancelled()).await;
             }
         }
+    }
+
+    /// Refuses further calls, and lets the running ones finish until this node cuts its links.
+    async fn drain(&self, reason: &str) {
+        let refusal = HelloRefusal {
+            reason: Reason::Busy,
+            text: reason.to_owned(),
+            recovery_generation: self.identity.borrow().recovery_generation,
+        };
+        self.session.dismiss(&refusal);
+        self.acceptor.cut.child_token().cancelled().await;
     }
 }
 
