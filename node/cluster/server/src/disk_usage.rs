@@ -11,7 +11,7 @@ use crate::joined_node::JoinedNode;
 #[derive(Debug, Serialize, Deserialize)]
 pub struct DiskUsageQuery;
 
-callboard_network::declare_calls! { "disk-usage": DiskUsageQuery => DiskUsage; }
+callboard_network::declare_calls! { "disk-usage" from Members: DiskUsageQuery => DiskUsage; }
 
 /// The disk usage of a data directory.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

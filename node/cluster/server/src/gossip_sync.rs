@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::tasks::TaskKind;
-use callboard_cluster_core::view::{ClusterView, ViewRole};
+use callboard_cluster_core::view::{ClusterView, ViewEnrolment, ViewRole};
 use callboard_config::Config;
 use callboard_machine::meta::{MetaState, StoredRole};
 use callboard_network::gossip::{self, GossipHandle, MAX_SEEDS};
@@ -28,6 +28,8 @@ use crate::placement;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often this node starts an election in a group whose leader seems dead.
 const CAMPAIGN_INTERVAL: Duration = Duration::from_millis(75);
+/// How many enrolled gateways that are not registered, such as leaving ones, can be dialled.
+const MAX_UNREGISTERED_GATEWAYS: usize = 64;
 
 /// Passes gossip on to the links, and starts elections when a leader seems dead.
 #[derive(Clone)]
@@ -84,6 +86,12 @@ impl GossipSync {
                 .local
                 .peers
                 .set_members(state.nodes.keys().copied());
+            let enrolled = state
+                .nodes
+                .keys()
+                .copied()
+                .filter(|node| state.gateway(*node).is_some());
+            self.joined.local.peers.set_enrolled_gateways(enrolled);
 
             let table = placement::table(&state);
             let cut_off = self.cut_off_nodes(&current_view);
@@ -176,9 +184,16 @@ impl GossipSync {
         machine_peers: &BTreeMap<NodeId, String>,
         addressed: &mut BTreeSet<NodeId>,
     ) {
-        let running = view
+        // Enrolled gateways can announce many ids, which must not fill the directory.
+        let (enrolled, full_members): (Vec<_>, Vec<_>) = view
             .running_except(self.joined.node())
-            .map(|report| report.node);
+            .filter(|report| !state.nodes.contains_key(&report.node))
+            .partition(|report| report.enrolled.is_some());
+        let unregistered = enrolled
+            .into_iter()
+            .take(MAX_UNREGISTERED_GATEWAYS)
+            .chain(full_members);
+        let running = unregistered.map(|report| report.node);
         let members = state.nodes.keys().copied().chain(running).collect();
         for gone in addressed.difference(&members) {
             self.joined.local.peers.directory().remove(*gone);
@@ -300,7 +315,8 @@ pub fn storage_nodes(state: &MetaState) -> BTreeSet<NodeId> {
 /// Returns the addresses of the other storage nodes, and then those of the gateways that are not
 /// excluded.
 ///
-/// A gateway does not respond to gossip, but it learns from it where a storage node is.
+/// A gateway does not respond to gossip, but it learns from it where a storage node is. An
+/// enrolled gateway has no key for that.
 pub fn seeds(
     state: &MetaState,
     local_node: NodeId,
@@ -312,6 +328,7 @@ pub fn seeds(
         .keys()
         .copied()
         .filter(|node| !storage.contains(node) && !is_excluded(*node))
+        .filter(|node| state.gateway(*node).is_none())
         .collect();
 
     let others = storage
@@ -341,6 +358,9 @@ pub fn announcement(
         name: config.node_name.as_str().into(),
         zone: config.zone.as_str().into(),
         role,
+        enrolled: config
+            .enrolled_role()
+            .map(|role| ViewEnrolment { role, proof: None }),
         phase: gossip::AnnouncedPhase::Serving,
         namespace: config.namespace.as_str().into(),
         cluster: Some(cluster),

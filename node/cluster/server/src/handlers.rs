@@ -15,9 +15,9 @@ pub fn serve_groups(handlers: PeerHandlers, joined: &JoinedNode) -> PeerHandlers
     let meta = &joined.meta;
 
     handlers
-        .serve(meta, MetaClient::handle_propose)
-        .serve(meta, MetaClient::handle_follow)
-        .serve(meta, join::handle_join)
+        .serve_from(meta, MetaClient::handle_propose)
+        .serve_from(meta, MetaClient::handle_follow)
+        .serve_from(meta, join::handle_join)
         .serve(&(meta.clone(), joined.node()), bootstrap::respond_as_member)
         .on(Kind::Raft, move |call: PeerCall| {
             let groups = groups.clone();

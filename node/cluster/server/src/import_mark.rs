@@ -12,14 +12,14 @@ use std::path::Path;
 use std::{fs, io};
 
 use callboard_os::data_dir;
-use callboard_types::bucket::StateBucket;
+use callboard_types::bucket::{IMPORTS_STORE, StateBucket};
 
 /// The file of the mark: the ids of the clusters, one per line.
 const IMPORTED_FILE: &str = "imported";
 /// The file that lists the stores imported from Redis, one per line.
 const REDIS_IMPORTS_FILE: &str = "imported-from-redis";
 /// The state store of the marks. No Component can have this name.
-pub const STORE: &str = "@imports";
+pub const STORE: &str = IMPORTS_STORE;
 /// The prefix of the name of each Redis source.
 pub const REDIS_PREFIX: &str = "redis://";
 

@@ -16,6 +16,7 @@
 //! The *shared store* is one storage node that all nodes of a machine use (`shared_store`).
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -23,7 +24,7 @@ use callboard_base::clock;
 use callboard_config::NodeRole;
 use callboard_machine::meta::{ClusterSettings, MetaCommand, MetaResponse, NodeRecord, StoredRole};
 use callboard_network::meta::MetaClient;
-use callboard_network::peer::{NodeIdentity, PeerFailure};
+use callboard_network::peer::{NodeIdentity, PeerFailure, PeerId};
 use callboard_os::data_dir;
 use callboard_os::discovery::{FormingGuard, LocalEntry, LocalNodes};
 use callboard_proto::calls as wire;
@@ -147,11 +148,11 @@ impl ClusterJoin<'_> {
         let LocalNode {
             config,
             listeners,
-            keyring,
+            credentials,
             ..
         } = self.local;
         loop {
-            let secured = keyring.secure(None, KeySource::BootstrapsJointly)?;
+            let secured = credentials.secure(None, KeySource::BootstrapsJointly)?;
             let claimed =
                 founding::listen_for_claim(config, listeners, secured, MemberScope::Node).await?;
             let Some(claimed) = claimed else {
@@ -357,7 +358,7 @@ impl ClusterJoin<'_> {
     fn secure_links(&self, source: KeySource) -> anyhow::Result<()> {
         self.local
             .peers
-            .secure(self.local.keyring.secure(None, source)?);
+            .secure(self.local.credentials.secure(None, source)?);
         Ok(())
     }
 
@@ -396,7 +397,7 @@ impl ClusterJoin<'_> {
             role: StoredRole::Storage,
             ..self.record.clone()
         };
-        self.local.keyring.store_token(None)?;
+        self.local.credentials.store_token(None)?;
         let created =
             self.groups()
                 .bootstrap_with_id(cluster, self.settings.clone(), record, clock::wall());
@@ -425,7 +426,7 @@ impl ClusterJoin<'_> {
             peer_addresses: vec![self.record.address.clone()],
             cluster: state.cluster,
             ephemeral: state.settings.as_ref().unwrap_or(&self.settings).ephemeral,
-            join_token_file: self.local.keyring.token_file(),
+            join_token_file: self.local.credentials.token_file(),
             uses_shared_store: match self.mode {
                 JoinMode::OwnStore => data_dir::is_shared_store(&self.local.dir),
                 JoinMode::SharedStore(_) => true,
@@ -526,7 +527,7 @@ impl ClusterJoin<'_> {
             .context("the node has no cluster itself")?;
 
         self.local
-            .keyring
+            .credentials
             .store_token(self.groups().meta().state().keys.as_ref())?;
         self.adopt_identity();
         Ok(cluster)
@@ -559,6 +560,7 @@ pub(crate) fn former_members(dir: &Path, cluster: &str) -> Vec<String> {
 /// Handles a join request, and responds with a copy of the meta state that includes the new node.
 pub(crate) async fn handle_join(
     meta: MetaClient,
+    from: Arc<PeerId>,
     join: wire::Join,
 ) -> Result<wire::Joined, PeerFailure> {
     let refused = |text: String| PeerFailure::new(ErrorClass::Rejected, REFUSED_CODE, text);
@@ -600,9 +602,11 @@ pub(crate) async fn handle_join(
         protocol: join.protocol,
         operator_secret: None,
         wants_name_owners: existing.is_some_and(|existing| existing.wants_name_owners),
+        gateway: None,
     };
+    let command = MetaClient::restrict_to_sender(MetaCommand::PutNode { node, record }, &from)?;
 
-    match meta.propose(MetaCommand::PutNode { node, record }).await {
+    match meta.propose(command).await {
         Ok(MetaResponse::Done) => {}
         Ok(MetaResponse::Rejected(rejection)) => return Err(refused(rejection.to_string())),
         Err(error) => return Err(PeerFailure::busy(error)),
@@ -615,7 +619,7 @@ pub(crate) async fn handle_join(
         ));
     }
     let update = meta
-        .update_for_peer(MetaLogPosition::default(), Duration::ZERO)
+        .update_for_peer(&from, MetaLogPosition::default(), Duration::ZERO)
         .await;
     Ok(wire::Joined {
         update: update.encode(),

@@ -21,6 +21,7 @@ use callboard_types::{ClusterId, NodeId};
 
 use crate::address::AdvertisedAddress;
 use crate::bootstrap::ClusterBootstrap;
+use crate::enrolment;
 use crate::join::{self, ClusterJoin, JoinMode};
 use crate::keyring::KeySource;
 use crate::local_node::{LocalNode, ProcessContext};
@@ -70,6 +71,10 @@ impl JoinedNode {
 
     async fn find_cluster(mut local: LocalNode, mode: JoinMode<'_>) -> anyhow::Result<Self> {
         local.marks.confirm_begun(local.store.node)?;
+        let groups = &local.store.groups;
+        let tasks = &local.process.tasks;
+        let meta = MetaClient::new(groups.clone(), local.peers.clone(), local.store.node);
+        local.credentials.enrol(&meta.state(), tasks).await?;
         if !local.store.groups.needs_cluster() {
             resume_membership(&local, mode)?;
         }
@@ -111,8 +116,8 @@ impl JoinedNode {
 
         let has_joined = bootstrap.is_some()
             && local
-                .keyring
-                .refresh_while(&local.peers, join.join_if_claimed())
+                .credentials
+                .refresh_while(&meta, &local.peers, tasks, join.join_if_claimed())
                 .await?;
         if !has_joined {
             join.bootstrap = bootstrap.as_ref();
@@ -123,8 +128,8 @@ impl JoinedNode {
             .transpose()?;
         if !has_joined {
             local
-                .keyring
-                .refresh_while(&local.peers, join.join_or_form())
+                .credentials
+                .refresh_while(&meta, &local.peers, tasks, join.join_or_form())
                 .await?;
         }
 
@@ -139,7 +144,6 @@ impl JoinedNode {
         }
         finish_link_security(&local);
 
-        let meta = MetaClient::new(local.store.groups.clone(), local.peers.clone(), node);
         if let Some(former) = &local.former_membership {
             let cluster = meta.state().cluster.context("the cluster has no id")?;
             corrupt_data::record_rejoined(&local.dir, former, cluster)
@@ -232,13 +236,15 @@ fn open_neighbours(config: &Config) -> anyhow::Result<Option<LocalNodes>> {
     ))
 }
 
-/// Stops accepting unencrypted links if the cluster has keys, and warns if the peer port is
-/// unprotected.
+/// Stops accepting unencrypted links if the cluster has keys, refuses revoked gateways, and warns
+/// if the peer port is unprotected.
 fn finish_link_security(local: &LocalNode) {
+    let state = local.store.groups.meta().state();
     if let Some(secured) = local.peers.secured()
-        && local.store.groups.meta().state().keys.is_some()
+        && state.keys.is_some()
     {
         secured.end_permissive();
+        enrolment::apply_revocations(&secured, &state);
     }
 
     if !local.peers.is_encrypted() && !local.config.peer_listen.iter().all(IpAddr::is_loopback) {
@@ -280,7 +286,7 @@ fn resume_membership(local: &LocalNode, mode: JoinMode<'_>) -> anyhow::Result<()
         .all(|(other, record)| *other == node || joins_again(record));
     peers.secure(
         local
-            .keyring
+            .credentials
             .secure(state.keys.as_ref(), KeySource::Restarts { alone })?,
     );
     Ok(())
@@ -291,9 +297,11 @@ fn serve_bootstrap(
     local: &LocalNode,
     bootstrap: &ClusterBootstrap,
 ) -> anyhow::Result<PeerHandlers> {
-    local
-        .peers
-        .secure(local.keyring.secure(None, KeySource::BootstrapsJointly)?);
+    local.peers.secure(
+        local
+            .credentials
+            .secure(None, KeySource::BootstrapsJointly)?,
+    );
     local.guard_links(None);
 
     let handlers = bootstrap.handlers();

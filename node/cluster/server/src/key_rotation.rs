@@ -30,6 +30,11 @@ pub async fn change_keys(joined: &JoinedNode, surveyor: &ClusterSurveyor) -> Res
     }
 
     let version = current.version + 1;
-    joined.local.keyring.rotate(&joined.meta, version).await?;
+    let keyring = joined
+        .local
+        .credentials
+        .keyring()
+        .ok_or(Error::NotEncrypted)?;
+    keyring.rotate(&joined.meta, version).await?;
     Ok(version)
 }

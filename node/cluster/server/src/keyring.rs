@@ -114,14 +114,6 @@ pub(crate) enum KeySource {
 
 impl Keyring {
     pub fn new(config: &Config, dir: &Path) -> anyhow::Result<Self> {
-        let domain = callboard_resources::trust_domain(&config.configurations, |name| {
-            std::env::var(name).ok()
-        })?;
-        let name = SpiffeId {
-            trust_domain: domain.unwrap_or_else(|| DEFAULT_TRUST_DOMAIN.to_owned()),
-            namespace: config.namespace.clone(),
-            app_id: config.app_id.clone(),
-        };
         let held = HeldKeys {
             tokens: config.mtls.token.into_iter().collect(),
             has_latest_keys: false,
@@ -132,7 +124,7 @@ impl Keyring {
         };
 
         let inner = KeyringInner {
-            name,
+            name: app_name(config)?,
             config: config.mtls.clone(),
             file: dir.join(TOKEN_FILE),
             held: Mutex::new(held),
@@ -622,7 +614,7 @@ pub enum Error {
     /// The nodes with these names are up, and are not known to have the current keys.
     #[error(
         "{0}: no answer, or without the last keys yet; another change would shut them out. Try \
-         again in a moment"
+         again in a moment, or see `callboard status` for a gateway that cannot renew"
     )]
     OutdatedNodes(String),
     /// The meta group has not responded.
@@ -635,6 +627,18 @@ pub enum Error {
     /// The change is committed, but this node has not taken it over within 10 seconds.
     #[error("the keys are changed, and this node does not have them yet: look again in a moment")]
     NotAdopted,
+}
+
+/// Returns the name of the node's app in certificates.
+pub(crate) fn app_name(config: &Config) -> anyhow::Result<SpiffeId> {
+    let domain =
+        callboard_resources::trust_domain(&config.configurations, |name| std::env::var(name).ok())?;
+
+    Ok(SpiffeId {
+        trust_domain: domain.unwrap_or_else(|| DEFAULT_TRUST_DOMAIN.to_owned()),
+        namespace: config.namespace.clone(),
+        app_id: config.app_id.clone(),
+    })
 }
 
 /// Reads the token in a file. Returns `None` if there is no file.

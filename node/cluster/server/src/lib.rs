@@ -45,6 +45,8 @@
 //!     reports         which replicas a node has
 //!     health          which replicas count, and how many nodes may fail
 //!     status_report   what one node reports, and its message
+//!     credentials     the keyring of a full member, or the certificate of an enrolled gateway
+//!     enrolment       gateways get certificates from storage nodes, and operators revoke them
 //!     keyring         whether links are encrypted, and with which keys
 //!     store           opens the store and its groups
 //!     owners          what placement needs from the part that serves the partitions
@@ -116,10 +118,12 @@ mod clock_offsets;
 mod clocks;
 mod copied_data;
 pub mod corrupt_data;
+mod credentials;
 pub mod departure;
 mod disk;
 mod disk_upkeep;
 pub mod disk_usage;
+pub mod enrolment;
 pub mod founding;
 mod gossip_sync;
 mod handlers;

@@ -29,8 +29,7 @@ use callboard_types::NodeId;
 use parking_lot::Mutex;
 
 use crate::corrupt_data::{self, FormerMembership};
-use crate::disk::node_id;
-use crate::keyring::Keyring;
+use crate::credentials::NodeCredentials;
 use crate::owners::LocalOwners;
 use crate::recovery::RecoveryMarks;
 use crate::store::{OpenedStore, open_store};
@@ -81,7 +80,7 @@ pub struct LocalNode {
     pub(crate) store: OpenedStore,
     /// The links to other nodes, and the identity that this node presents on them.
     pub peers: NodeLinks,
-    pub(crate) keyring: Keyring,
+    pub(crate) credentials: NodeCredentials,
     pub(crate) marks: RecoveryMarks,
     /// The listeners for other nodes. Empty once the node accepts their connections.
     pub(crate) listeners: PeerListeners,
@@ -125,15 +124,15 @@ impl LocalNode {
         let age = app_dir_age(&app_dir, dir);
 
         let former_membership = corrupt_data::set_aside(dir)?;
-        let node = node_id(dir)?;
+        let (credentials, node) = NodeCredentials::open(&config, dir)?;
         let entry = initial_entry(&config, dir, node, running);
         let registration = Mutex::new(register(&config, &entry)?);
         let peers = new_links(&config, node, &process.tasks);
-        let keyring = Keyring::new(&config, dir)?;
         let marks = RecoveryMarks::read(dir)?;
 
         let must_restart =
-            corrupt_data::decide_requested_reset(dir, &peers, &keyring, &process.shutdown).await?;
+            corrupt_data::decide_requested_reset(dir, &peers, &credentials, &process.shutdown)
+                .await?;
         anyhow::ensure!(!must_restart, "its data was damaged when it ended");
 
         let reading = spawn_blocking(move || read_notes(app_dir, age));
@@ -160,7 +159,7 @@ impl LocalNode {
                 let decided = corrupt_data::decide_reset_without_store(
                     dir,
                     &peers,
-                    &keyring,
+                    &credentials,
                     &process.shutdown,
                 )
                 .await;
@@ -180,7 +179,7 @@ impl LocalNode {
             former_membership,
             store,
             peers,
-            keyring,
+            credentials,
             marks,
             listeners,
             process,

@@ -21,7 +21,7 @@ use callboard_network::queries::NodeQueryClient;
 use callboard_os::disk_space::DiskMonitor;
 use callboard_os::listeners::PeerListeners;
 use callboard_storage::StateDb;
-use callboard_types::NodeId;
+use callboard_types::{GatewayRole, NodeId, ProofId};
 use callboard_util::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -32,6 +32,7 @@ use crate::address::AdvertisedAddress;
 use crate::corrupt_data::DataCheck;
 use crate::departure::{self, NodeDeparture, RemainingData};
 use crate::disk_upkeep::DiskUpkeep;
+use crate::enrolment::{self, CertificateIssuer, NewEnrolmentToken};
 use crate::gossip_sync::GossipSync;
 use crate::joined_node::JoinedNode;
 use crate::meta_records::node_record;
@@ -167,20 +168,24 @@ impl StartingMember {
         let handlers = handlers.serve_from(&gossip, GossipHandle::handle_gateway_call);
         let handlers = participant.serve(handlers);
         handlers.set_holder(store_holder_lookup(&joined));
+        let issuer =
+            CertificateIssuer::new(joined.node(), joined.meta.clone(), &joined.local.config)?;
+        joined.local.peers.serve_enrolments(Arc::new(issuer));
         accept_links(&joined, listeners.links, handlers, bootstrap_handlers)?;
 
         let view = gossip.view();
         let moves = GroupMoves::default();
-        let reports = ReportClient::new(
-            joined.links.clone(),
-            view.clone(),
-            joined.local.problem_catalog,
-        );
         let queries = NodeQueryClient::new(
             joined.node(),
             joined.links.clone(),
             joined.meta.clone(),
             view.clone(),
+        );
+        let reports = ReportClient::new(
+            joined.links.clone(),
+            view.clone(),
+            joined.local.problem_catalog,
+            queries.clone(),
         );
         let leadership = GroupLeadership::new(joined.clone(), view.clone());
         let surveyor = ClusterSurveyor::new(
@@ -329,10 +334,15 @@ impl ClusterMember {
         let tasks = joined.tasks();
 
         if let Some(secured) = local.peers.secured() {
-            let keyring = local.keyring.clone();
+            let revocations =
+                enrolment::follow_revocations(secured.clone(), joined.meta.clone(), tasks.clone());
+            tasks.spawn(TaskKind::Service, "revocations", revocations);
+
+            let credentials = local.credentials.clone();
             let peers = local.peers.clone();
             let scope = second_cluster::scope(joined);
-            let keys = keyring.follow(secured, joined.meta.clone(), peers, scope, tasks.clone());
+            let keys =
+                credentials.follow(secured, joined.meta.clone(), peers, scope, tasks.clone());
             tasks.spawn(TaskKind::Service, "keys", keys);
         }
 
@@ -407,6 +417,33 @@ impl ClusterMember {
     /// commit the change. After [`keyring::Error::NotAdopted`] the keys are changed.
     pub async fn change_keys(&self) -> Result<u64, keyring::Error> {
         key_rotation::change_keys(&self.joined, &self.surveyor).await
+    }
+
+    /// Makes a token with which the gateways of one app enrol, for the next `valid_for`.
+    ///
+    /// # Errors
+    ///
+    /// The cluster enrols no gateways, a name is not valid, or the meta group does not commit
+    /// the token.
+    pub async fn create_enrolment_token(
+        &self,
+        role: GatewayRole,
+        namespace: &str,
+        app_id: &str,
+        valid_for: Duration,
+    ) -> Result<NewEnrolmentToken, enrolment::Error> {
+        let JoinedNode { meta, local, .. } = &*self.joined;
+        enrolment::create_token(meta, &local.peers, role, namespace, app_id, valid_for).await
+    }
+
+    /// Ends the links of all gateways that have enrolled with these proofs, and refuses the proofs
+    /// from now on. Repeating it is harmless.
+    ///
+    /// # Errors
+    ///
+    /// The meta group does not commit the change.
+    pub async fn revoke(&self, proofs: Vec<ProofId>) -> Result<(), enrolment::Error> {
+        enrolment::revoke(&self.joined.meta, proofs).await
     }
 
     /// Computes what a recovery would give up at this moment, without changing anything.

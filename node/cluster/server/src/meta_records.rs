@@ -47,6 +47,8 @@ pub fn node_record(config: &Config, groups: &Groups, node: NodeId, address: Stri
         weight: config.weight,
         protocol: latest_protocol(),
         wants_name_owners: config.wants_name_owners,
+        // The receiver reads it from the certificate.
+        gateway: None,
         operator_secret: (config.wants_operator_token() || state.keys.is_some()).then(|| {
             state.operator_secret.unwrap_or_else(|| OperatorSecret {
                 version: 0,
@@ -172,6 +174,10 @@ pub fn is_replaced(state: &MetaState, node: NodeId, is_live: impl Fn(NodeId) -> 
     let is_successor = |other: &NodeRecord| {
         (&other.name, &other.address, other.role) == (&record.name, &record.address, record.role)
             && other.node_start > record.node_start
+            // An enrolled gateway chooses its name and address, so it replaces only its own app.
+            && other.gateway.as_ref().is_none_or(|successor| {
+                record.gateway.as_ref().is_some_and(|gateway| successor.is_app(&gateway.namespace, &gateway.app_id))
+            })
     };
     let shares_group = |other: NodeId| {
         state

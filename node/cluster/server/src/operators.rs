@@ -49,6 +49,8 @@ pub struct OperatorTokens {
     own_secret: Option<OperatorSecret>,
     /// The role in that record. It counts while the cluster has no record of the node.
     own_role: StoredRole,
+    /// The start number in that record.
+    own_start: u64,
     /// Whether the cluster requires tokens only since this node started, and because of it.
     is_first_to_require: bool,
     current: watch::Sender<Option<OperatorSecret>>,
@@ -79,6 +81,7 @@ impl OperatorTokens {
             joined,
             own_secret: record.operator_secret,
             own_role: record.role,
+            own_start: record.node_start,
             is_first_to_require,
             current: watch::Sender::new(None),
             adopting: Mutex::new(()),
@@ -146,8 +149,11 @@ impl OperatorTokens {
                 .get(&node)
                 .cloned()
                 .context("this node is not registered yet")?;
+            // The copy may still have the record of the join. The cluster would take that for one
+            // from an earlier start, and ignore its secret.
             let record = NodeRecord {
                 operator_secret: Some(secret),
+                node_start: current.node_start.max(self.own_start),
                 ..current
             };
             let command = MetaCommand::StartNode { node, record };

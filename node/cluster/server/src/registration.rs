@@ -47,7 +47,9 @@ pub async fn register(joined: Arc<JoinedNode>, record: NodeRecord, departure: No
                 continue;
             }
 
-            joined.local.keyring.mark_keys_current();
+            if let Some(keyring) = joined.local.credentials.keyring() {
+                keyring.mark_keys_current();
+            }
             log_two_node_notice(&meta.state(), node);
 
             // Track the role and the drain mark, so that a new registration keeps them.

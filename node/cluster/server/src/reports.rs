@@ -1,7 +1,7 @@
 //! Reports of nodes: which replicas a node has, and how far their logs are.
 //!
 //! The status for operators, a recovery and the reset of a node with corrupt data all begin with
-//! these reports.
+//! these reports. That of an enrolled gateway is restricted as it arrives.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,9 +12,10 @@ use callboard_cluster_core::view::ClusterView;
 use callboard_network::gossip::GossipHandle;
 use callboard_network::node_client::NodeClient;
 use callboard_network::peer::{LinkRoute, NodeLinks};
+use callboard_network::queries::NodeQueryClient;
 use callboard_proto::calls as wire;
 use callboard_raft::Groups;
-use callboard_types::{GroupId, NodeId};
+use callboard_types::{GatewayRole, GroupId, NodeId};
 use tokio::sync::watch;
 
 use crate::health::SLOW_SYNC;
@@ -47,6 +48,7 @@ pub struct ReportClient {
     links: Arc<dyn NodeClient>,
     view: watch::Receiver<Arc<ClusterView>>,
     catalog: ProblemCatalog,
+    queries: NodeQueryClient,
 }
 
 impl ReportClient {
@@ -54,12 +56,19 @@ impl ReportClient {
         links: Arc<dyn NodeClient>,
         view: watch::Receiver<Arc<ClusterView>>,
         catalog: ProblemCatalog,
+        queries: NodeQueryClient,
     ) -> Self {
         Self {
             links,
             view,
             catalog,
+            queries,
         }
+    }
+
+    /// Whether `node` is trusted with the cluster's data, and is not an enrolled gateway.
+    pub fn is_full_member(&self, node: NodeId) -> bool {
+        self.queries.enrolled_role(node).is_none()
     }
 
     /// Requests a report once. Returns `None` if the node does not respond in time, or its response
@@ -70,21 +79,32 @@ impl ReportClient {
         } else {
             DOWN_NODE_TIMEOUT
         };
-        status_report::decode(self.request(node, timeout).await?, self.catalog).ok()
+        let role = self.queries.enrolled_role(node);
+        self.decode(self.request(node, timeout).await?, role)
     }
 
     /// Requests a report with retries, for a caller that treats an unresponsive node as lost.
     pub async fn fetch_with_retries(&self, node: NodeId) -> Option<StatusReport> {
+        let role = self.queries.enrolled_role(node);
         for attempt in 0..MAX_ATTEMPTS_WHILE_UP {
             if attempt >= MAX_ATTEMPTS && !self.view.borrow().is_up(node) {
                 break;
             }
             if let Some(message) = self.request(node, ATTEMPT_TIMEOUT).await {
-                return status_report::decode(message, self.catalog).ok();
+                return self.decode(message, role);
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
         None
+    }
+
+    /// Decodes a report. `role` is that of its sender, if that is an enrolled gateway.
+    fn decode(&self, message: wire::Report, role: Option<GatewayRole>) -> Option<StatusReport> {
+        let report = status_report::decode(message, self.catalog).ok()?;
+        Some(match role {
+            Some(role) => report.restrict_to_gateway(role),
+            None => report,
+        })
     }
 
     async fn request(&self, node: NodeId, timeout: Duration) -> Option<wire::Report> {
@@ -135,7 +155,13 @@ impl LocalReporter {
     /// Builds the report. `sync_wait` is what [`Self::probe_disk`] has just returned.
     pub fn report(&self, sync_wait: Duration) -> StatusReport {
         let base = local_report(&self.groups, &*self.owners);
+        // An enrolled gateway has the latest keys only when it has renewed its certificate.
+        let signed_by = self
+            .peers
+            .secured()
+            .and_then(|secured| secured.material().signed_by_version);
         let mut report = StatusReport {
+            keys_version: signed_by.unwrap_or(base.keys_version),
             slowest_sync: self.groups.slowest_sync().max(sync_wait),
             routes: self
                 .peers

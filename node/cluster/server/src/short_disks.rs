@@ -395,6 +395,7 @@ mod tests {
             disk_slow: false,
             data_corrupt: false,
             has_problems: false,
+            enrolled: None,
             missed_firings: "".into(),
             subscriptions: 0,
             app_id: "".into(),

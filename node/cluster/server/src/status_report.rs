@@ -3,6 +3,8 @@
 //! The reports of several nodes are not from the same moment. So they decide what is healthy, but
 //! never what is committed.
 
+mod restriction;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

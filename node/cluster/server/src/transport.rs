@@ -98,6 +98,7 @@ impl SameProcess {
             cluster: *cluster,
             recovery_generation: *generation,
             app: None,
+            gateway: None,
         };
 
         self.nodes.write().insert(

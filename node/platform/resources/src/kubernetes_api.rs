@@ -78,6 +78,21 @@ pub async fn get<T: DeserializeOwned>(
     send(access, Request::get(path), Body::empty(), timeout).await
 }
 
+/// Posts an object to the collection at `path`, and returns it as the API server has completed it.
+///
+/// # Errors
+///
+/// As [`get`].
+pub async fn create<T: DeserializeOwned>(
+    access: &KubernetesAccess,
+    path: &str,
+    object: &Value,
+    timeout: Duration,
+) -> Result<T, KubernetesError> {
+    let request = Request::post(path).header(CONTENT_TYPE, "application/json");
+    send(access, request, Body::full(object.to_string()), timeout).await
+}
+
 /// Creates or changes an object by server-side apply. The query of `path` must name a
 /// `fieldManager`.
 ///

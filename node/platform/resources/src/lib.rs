@@ -16,6 +16,7 @@
 //!   resiliency       Resiliency: timeouts, retries and circuit breakers
 //!   secrets          secret stores: local ones, that of Kubernetes, and stand-ins
 //!   kubernetes_api   reads objects with the rights of the pod
+//!   pod_review       finds the pod that a service account token belongs to
 //!   configuration    features, access control, the parts of the API
 //!   workflow         limits and retention of workflows, and WorkflowAccessPolicy
 //!   telemetry_parts  logs, traces and metrics
@@ -50,6 +51,8 @@
 //!   (`pubsub.rs`; `node/platform/dapr/src/pubsub/expression.rs`).
 //! - The Kubernetes secret store reads only the Secret that is named, and never one of Callboard's
 //!   own Helm chart (`secrets/kubernetes.rs`).
+//! - A service account token proves a pod only if it has the audience of this cluster, and the pod
+//!   still runs in a namespace that may enrol (`pod_review.rs`).
 //! - A broken resource file changes nothing; a pipeline runs with all its handlers; a misspelled
 //!   rule grants no access (`{resources/reload,resources/pipelines,misspelling}.rs`).
 
@@ -67,6 +70,7 @@ mod forwarded;
 pub mod kubernetes_api;
 pub mod middleware;
 mod misspelling;
+pub mod pod_review;
 mod pubsub;
 pub mod resiliency;
 mod resources;

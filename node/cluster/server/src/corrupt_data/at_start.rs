@@ -24,7 +24,8 @@ use super::reset_files::{
     FormerMembership, MEMBERSHIP_FILE, RESET_GRANTED_FILE, RESET_REFUSED_FILE,
     RESET_REQUESTED_FILE, may_reset, read_membership,
 };
-use crate::keyring::{self, KeySource, Keyring};
+use crate::credentials::NodeCredentials;
+use crate::keyring::{self, KeySource};
 use crate::status_report;
 
 /// How long a starting node waits for another node's response.
@@ -64,7 +65,7 @@ pub fn is_corruption(error: &anyhow::Error) -> bool {
 pub async fn decide_requested_reset(
     dir: &Path,
     peers: &NodeLinks,
-    keyring: &Keyring,
+    credentials: &NodeCredentials,
     shutdown: &ShutdownSignal,
 ) -> anyhow::Result<bool> {
     let request_file = dir.join(RESET_REQUESTED_FILE);
@@ -75,7 +76,7 @@ pub async fn decide_requested_reset(
     let check = async {
         let membership = read_membership(&request_file)?.context("it has just gone")?;
         anyhow::Ok(
-            may_reset(dir) && others_have_everything(dir, &membership, peers, keyring).await?,
+            may_reset(dir) && others_have_everything(dir, &membership, peers, credentials).await?,
         )
     };
     // Whatever fails here must not keep the node from starting with its own data.
@@ -110,7 +111,7 @@ pub async fn decide_requested_reset(
 pub async fn decide_reset_without_store(
     dir: &Path,
     peers: &NodeLinks,
-    keyring: &Keyring,
+    credentials: &NodeCredentials,
     shutdown: &ShutdownSignal,
 ) -> anyhow::Result<()> {
     let Some(membership) = read_membership(&dir.join(MEMBERSHIP_FILE))? else {
@@ -120,7 +121,7 @@ pub async fn decide_reset_without_store(
         return Ok(());
     }
 
-    if others_have_everything(dir, &membership, peers, keyring).await? {
+    if others_have_everything(dir, &membership, peers, credentials).await? {
         std::fs::rename(dir.join(MEMBERSHIP_FILE), dir.join(RESET_GRANTED_FILE))
             .context("leave the damaged data")?;
         shutdown.restart();
@@ -133,8 +134,13 @@ async fn others_have_everything(
     dir: &Path,
     membership: &FormerMembership,
     peers: &NodeLinks,
-    keyring: &Keyring,
+    credentials: &NodeCredentials,
 ) -> anyhow::Result<bool> {
+    // An enrolled gateway has never had a replica.
+    let Some(keyring) = credentials.keyring() else {
+        return Ok(true);
+    };
+
     let cluster = membership.cluster.parse::<ClusterId>()?;
     let node = membership.node.parse::<NodeId>()?;
     if node != peers.identity().node {
@@ -185,7 +191,7 @@ async fn check_redundancy(membership: &FormerMembership, node: NodeId, peers: &N
         && can_spare(&state, node, &reports, DrainStage::Moved)
 }
 
-/// Sends a request to each address, and returns the responses that arrive in time.
+/// Sends a request to each address, and returns the responses of full members that arrive in time.
 async fn request_all<R: PeerRequest>(
     peers: &NodeLinks,
     addresses: &[String],
@@ -194,5 +200,8 @@ async fn request_all<R: PeerRequest>(
     let calls = addresses
         .iter()
         .map(|address| peers.identify_and_request::<R, ()>(address, &request, RESPONSE_TIMEOUT));
-    join_all(calls).await.into_iter().flatten().collect()
+    let responses = join_all(calls).await.into_iter().flatten();
+    responses
+        .filter(|(peer, _)| peer.gateway.is_none())
+        .collect()
 }

@@ -163,8 +163,12 @@ impl DataCheck {
         }
         repair.query_at = now.saturating_add(QUERY_INTERVAL);
 
-        let reports = self.fetch_peer_reports().await;
-        let mut remedy = CorruptionRemedy::for_node(&self.meta.state(), self.node, &reports);
+        let mut remedy = if self.is_enrolled() {
+            CorruptionRemedy::Reset
+        } else {
+            let reports = self.fetch_peer_reports().await;
+            CorruptionRemedy::for_node(&self.meta.state(), self.node, &reports)
+        };
         if remedy == CorruptionRemedy::Reset && !self.may_reset() {
             remedy = CorruptionRemedy::ResetByHand;
         }
@@ -338,7 +342,9 @@ impl DataCheck {
         let others = state
             .nodes
             .iter()
-            .filter(|(other, record)| **other != node && !record.address.is_empty());
+            .filter(|(other, record)| **other != node && !record.address.is_empty())
+            // No node joins at an enrolled gateway.
+            .filter(|(_, record)| record.gateway.is_none());
 
         FormerMembership {
             node: node.to_string(),
@@ -361,7 +367,16 @@ impl DataCheck {
         self.config.data != DataDir::Ephemeral && may_reset(&self.dir)
     }
 
+    /// Whether this node is an enrolled gateway. It then has no replicas, and gets no reports.
+    fn is_enrolled(&self) -> bool {
+        self.config.enrolled_role().is_some()
+    }
+
     async fn others_have_everything(&self, stage: DrainStage) -> bool {
+        if self.is_enrolled() {
+            return true;
+        }
+
         let reports = self.fetch_peer_reports().await;
         can_spare(&self.meta.state(), self.node, &reports, stage)
     }
@@ -371,6 +386,7 @@ impl DataCheck {
         let view = self.view.borrow().clone();
         let others = view
             .nodes()
+            .filter(|report| report.enrolled.is_none())
             .filter(|report| report.node != local_node && report.presence == NodePresence::Up);
 
         let queries = others.map(|report| async {

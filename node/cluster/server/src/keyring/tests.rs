@@ -32,6 +32,7 @@ fn given(token: Option<u8>, wanted: bool) -> MtlsConfig {
         token: token.map(|byte| ClusterSecret([byte; 32])),
         files: None,
         permissive: false,
+        ..MtlsConfig::default()
     }
 }
 

@@ -136,7 +136,7 @@ pub(super) fn start_gossip(
     let keys = match joined.local.peers.secured() {
         Some(_) => joined
             .local
-            .keyring
+            .credentials
             .gossip_keys(joined.cluster()?, state.keys.as_ref()),
         None => ClusterKeys::from_cluster_id(joined.cluster()?),
     };

@@ -105,9 +105,11 @@ impl RecoveryCoordinator {
         reports.extend(fresh.into_iter().flatten());
 
         let running = running_nodes(&reports, &self.view.borrow());
+        // An enrolled gateway has no data, and must not be able to prevent a recovery.
         let unresponsive = state
             .nodes
             .iter()
+            .filter(|(_, record)| record.gateway.is_none())
             .filter(|(node, _)| !reports.contains_key(node) && running.contains(node));
         let unresponsive: Vec<_> = unresponsive
             .map(|(_, record)| record.name.as_str())
@@ -145,7 +147,9 @@ impl RecoveryCoordinator {
             ..losses.to_wire(&state)
         };
         self.participant.accept_proposal(&proposed).await?;
-        for (node, result) in self.announce(&losses, &proposed).await {
+        let mut votes = self.announce(&losses, &proposed).await;
+        votes.retain(|(node, _)| self.reports.is_full_member(*node));
+        for (node, result) in votes {
             result.map_err(|error| Error::Refused {
                 node: name(node),
                 why: error.to_string(),

@@ -83,6 +83,7 @@ mod tests {
             protocol: 0,
             operator_secret: None,
             wants_name_owners: false,
+            gateway: None,
         };
         let nodes = [
             (NodeId(1), record("127.0.0.1:7")),

@@ -32,7 +32,7 @@ const MAX_KEY_BYTES: usize = 2_048;
 struct FirstSeenQuery(BTreeSet<String>);
 
 callboard_network::declare_calls! {
-    "problems-first-seen": FirstSeenQuery => BTreeMap<String, i64>;
+    "problems-first-seen" from Members: FirstSeenQuery => BTreeMap<String, i64>;
 }
 
 /// When this node has first seen, or was first queried about, each problem. Clones share it.

@@ -177,6 +177,10 @@ pub struct ClusterSummary {
     pub storage: usize,
     /// Registered nodes that hold no replicas, up or down.
     pub gateways: usize,
+    /// Gateways that have enrolled.
+    pub enrolled: usize,
+    /// Enrolled gateways whose proofs are revoked.
+    pub revoked: usize,
     /// Registered nodes in the state [`NodeState::Up`].
     pub up: usize,
     /// Registered nodes in the state [`NodeState::Leaving`].
@@ -554,6 +558,9 @@ impl ClusterSurvey {
             .partitions()
             .into_iter()
             .chain(self.child_without_row());
+        let enrolled = nodes
+            .iter()
+            .filter_map(|line| self.state.gateway(line.node));
 
         ClusterSummary {
             storage: self
@@ -566,6 +573,10 @@ impl ClusterSurvey {
             gateways: nodes
                 .iter()
                 .filter(|line| line.role == StoredRole::Gateway)
+                .count(),
+            enrolled: enrolled.clone().count(),
+            revoked: enrolled
+                .filter(|gateway| self.state.revoked.contains_key(&gateway.proof))
                 .count(),
             up: count(NodeState::Up),
             leaving: count(NodeState::Leaving),

@@ -120,8 +120,15 @@ impl ProblemSearch<'_> {
         let survey = self.survey;
         let mut equal_reports = BTreeMap::<_, Vec<_>>::new();
         for (node, report) in &survey.reports {
+            // An enrolled gateway does not speak for the cluster, so its problems name it.
+            let is_full_member = survey
+                .state
+                .nodes
+                .get(node)
+                .is_some_and(|record| record.gateway.is_none());
             for problem in &report.problems {
-                if problem.kind.is_cluster_wide() {
+                if problem.kind.is_cluster_wide() && (is_full_member || *node == survey.local_node)
+                {
                     self.add_for_cluster([problem.clone()]);
                 } else if problem.kind.is_mergeable() {
                     let key = (

@@ -308,6 +308,11 @@ impl ClusterSurveyor {
     /// Runs one health check, and returns two warnings: about lost majorities, and about the nodes
     /// that are running.
     async fn check(&self) -> (Option<String>, Option<String>) {
+        // Other nodes send their reports only to full members.
+        if self.joined.local.config.enrolled_role().is_some() {
+            return (None, None);
+        }
+
         let has_replicas = self.has_replicas();
         let view = self.view.borrow().clone();
         // There may be thousands of nodes without replicas. They ask the others only if gossip
@@ -355,7 +360,8 @@ fn format_warning(problems: &[ClusterProblem], kinds: &[ProblemKind]) -> Option<
         .iter()
         .filter(|entry| kinds.contains(&entry.problem.kind));
     let texts: Vec<_> = matching.map(|entry| entry.problem.to_string()).collect();
-    (!texts.is_empty()).then(|| texts.join(". "))
+    // Enrolled gateways choose their names and addresses, which must not begin a line of the log.
+    (!texts.is_empty()).then(|| texts.join(". ").replace(char::is_control, " "))
 }
 
 /// Returns the storage nodes, and other nodes that announce problems by gossip.

@@ -29,6 +29,7 @@ fn record(node: u64) -> NodeRecord {
         protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
+        gateway: None,
     }
 }
 
@@ -57,6 +58,7 @@ fn heard(node: u64, presence: NodePresence) -> Arc<NodeReport> {
         disk_slow: false,
         data_corrupt: false,
         has_problems: false,
+        enrolled: None,
         missed_firings: "".into(),
         subscriptions: 0,
         app_id: "".into(),
