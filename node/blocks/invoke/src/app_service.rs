@@ -6,16 +6,15 @@
 use callboard_app::caller::{CALLER_APP_ID, body_origin};
 use callboard_http::body::Body;
 use callboard_http::{internal_headers, tunnel};
-use callboard_network::peer::{INVOKE_PATH, InvocationHandler};
+use callboard_network::peer::{INVOKE_PATH, InvocationHandler, calling_gateway};
 use futures_util::future::BoxFuture;
 use http::header::HeaderValue;
 use http::{Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 
-use super::headers::REFUSED;
+use super::headers::{CLUSTER, REFUSED};
 use super::local::route_access;
-use super::remote::CLUSTER;
-use super::{ServiceInvoker, identity};
+use super::{ServiceInvoker, enrolled, identity};
 use crate::metrics::CallKind;
 
 /// Receives the calls that other nodes send to this node's app.
@@ -33,6 +32,11 @@ impl InvocationHandler for AppService {
     ) -> BoxFuture<'static, Response<tonic::body::Body>> {
         let invoker = self.invoker.clone();
         tunnel::decode_request(&mut request);
+        let gateway = calling_gateway(&request);
+        if let Some(gateway) = &gateway {
+            enrolled::restrict_headers(request.headers_mut(), gateway);
+        }
+
         // Tunnels (upgraded connections, such as websockets) and proxied gRPC calls may stream
         // without a limit, because the node does not hold their body.
         let is_streaming = tunnel::is_tunnel(&request)
@@ -69,6 +73,11 @@ impl InvocationHandler for AppService {
 
             *request.uri_mut() = path;
             request.headers_mut().remove(CLUSTER);
+            if let Some(gateway) = &gateway
+                && let Err(error) = enrolled::check_call(&request, gateway)
+            {
+                return refusal_response(StatusCode::FORBIDDEN, &error.to_string());
+            }
             if let Some(reason) = app.denial_reason(&request) {
                 return refusal_response(StatusCode::FORBIDDEN, &reason);
             }

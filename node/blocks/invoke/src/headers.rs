@@ -18,6 +18,9 @@ use http::{HeaderMap, Method};
 /// app.
 pub(crate) const REFUSED: HeaderName = HeaderName::from_static("callboard-refused");
 
+/// The id of the caller's cluster. Calls from another cluster are refused.
+pub(crate) const CLUSTER: HeaderName = HeaderName::from_static("callboard-cluster");
+
 /// Names the callee. In a proxied gRPC call, it takes precedence over `dapr-app-id`.
 pub const CALLEE_APP_ID: HeaderName = HeaderName::from_static("dapr-callee-app-id");
 

@@ -5,7 +5,8 @@
 //! trust domain if it is not the default one. These headers replace those of the app, but nothing
 //! proves that the node tells the truth.
 //!
-//! The HTTP ingress of a node calls as the app `ingress`.
+//! The HTTP ingress of a node calls as the app `ingress`. For an enrolled gateway, the receiver
+//! has replaced these headers by what its certificate says (`enrolled.rs`).
 
 use std::sync::Arc;
 
@@ -39,7 +40,7 @@ pub(crate) fn from_request<B>(request: &Request<B>) -> Option<CallerIdentity> {
             namespace,
             app_id,
         } = Arc::unwrap_or_clone(app?);
-        // Every node may have an ingress, so every node may call as one.
+        // Every full member may have an ingress, so it may call as one.
         let is_ingress = request.headers().get(CALLER_APP_ID) == Some(&INGRESS);
         let app_id = if is_ingress {
             INGRESS_APP.to_owned()

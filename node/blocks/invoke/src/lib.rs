@@ -13,6 +13,7 @@
 //!   callees
 //!     local        this node's app; `access`, `identity` and `callbacks` say who may call what
 //!     remote       apps of other nodes; `app_service` takes their calls
+//!     enrolled     checks the calls from and to enrolled gateways, which may be hostile
 //!     services     services of the registry that no node serves
 //!     external     URLs outside the cluster
 //!   metrics      counts calls between nodes, and the decisions of access control
@@ -31,6 +32,7 @@ mod app_service;
 pub mod callbacks;
 mod contract;
 pub mod endpoint;
+mod enrolled;
 mod external;
 mod failure;
 #[doc(hidden)]

@@ -46,13 +46,12 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub use super::app_service::AppService;
-use super::headers::{CallerMachine, append_forwarded};
+use super::enrolled::IntendedCallee;
+use super::headers::{CLUSTER, CallerMachine, append_forwarded};
 use super::identity;
 
 /// Calls with the same key go to the same instance.
 pub(crate) const HASH_KEY: HeaderName = HeaderName::from_static("callboard-hash-key");
-/// The id of the caller's cluster. Calls from another cluster are refused.
-pub(crate) const CLUSTER: HeaderName = HeaderName::from_static("callboard-cluster");
 /// How long to wait for a new connection to another node.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long app connections stay on a tunnel that the links do not need, before the node's port is
@@ -77,6 +76,7 @@ pub struct RemoteApps {
 
 /// The connections to one node.
 pub(crate) struct NodeConnection {
+    callee: IntendedCallee,
     address: String,
     /// The certificate that this node presents. With a new certificate, new calls use a new
     /// `NodeConnection`; the old one closes when its calls have ended.
@@ -177,7 +177,8 @@ impl RemoteApps {
         if node == self.node {
             Some(InstanceLocation::Local)
         } else {
-            self.connection(node).map(InstanceLocation::Remote)
+            self.connection(node, namespace, app_id)
+                .map(InstanceLocation::Remote)
         }
     }
 
@@ -288,9 +289,14 @@ impl RemoteApps {
         response
     }
 
-    /// Returns the connections to a node, replacing them if its address, the certificate or the
-    /// route has changed.
-    fn connection(&self, node: NodeId) -> Option<Arc<NodeConnection>> {
+    /// Returns the connections to a node of an app, replacing them if its app, its address, the
+    /// certificate or the route has changed.
+    fn connection(
+        &self,
+        node: NodeId,
+        namespace: &str,
+        app_id: &str,
+    ) -> Option<Arc<NodeConnection>> {
         let address = self.directory.addresses(node).into_iter().next()?;
         let secured = self
             .secured
@@ -301,7 +307,8 @@ impl RemoteApps {
         let is_tunnelled = self.reach.is_tunnelled(node);
 
         let is_reusable = |cached: &&Arc<NodeConnection>| {
-            cached.address == address
+            cached.callee.is_app(namespace, app_id)
+                && cached.address == address
                 && cached.certificate.as_ref().map(Arc::as_ptr)
                     == certificate.as_ref().map(Arc::as_ptr)
                 && cached.is_tunnelled == is_tunnelled
@@ -344,7 +351,13 @@ impl RemoteApps {
             ))
         }));
 
+        let callee = IntendedCallee::new(node, namespace, app_id);
+        if let Some(secured) = secured {
+            connections.set_certificate_check(callee.certificate_check(secured));
+        }
+
         let connection = Arc::new(NodeConnection {
+            callee,
             address,
             certificate,
             is_tunnelled,

@@ -1,6 +1,7 @@
 //! How a node tells an app who calls it.
 
 use callboard_base::held::BodyOrigin;
+pub use callboard_config::INGRESS_APP;
 use http::HeaderMap;
 use http::header::HeaderName;
 
@@ -8,9 +9,6 @@ use http::header::HeaderName;
 pub const CALLER_APP_ID: HeaderName = HeaderName::from_static("dapr-caller-app-id");
 /// The header with the caller's namespace. The node replaces it, too.
 pub const CALLER_NAMESPACE: HeaderName = HeaderName::from_static("dapr-caller-namespace");
-
-/// The app id that the HTTP ingress of a node uses when it calls apps.
-pub const INGRESS_APP: &str = "ingress";
 
 /// Returns the origin of a call's body. It stays external on its way from an ingress to the app, so
 /// that the clients of several ingresses cannot fill the memory of the node in between.

@@ -31,7 +31,7 @@ mod watch;
 pub mod waterfall;
 
 pub use counts::{CallCounts, CalleeKind, DeliveryKind, OTHER, SLOT_SECONDS, SLOTS, SeriesName};
-pub use memory::{CallStats, SLOW_THRESHOLD};
+pub use memory::{CallStats, SLOW_THRESHOLD, TraceFingerprint};
 pub use reports::{
     ReportedCall, ReportedCounts, ReportedDeliveries, ReportedDelivery, ReportedStep,
     ReportedSteps, ReportedTurn,

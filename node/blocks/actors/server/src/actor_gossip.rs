@@ -44,6 +44,8 @@ const UNREACHABLE_GRACE: Duration = Duration::from_secs(3);
 pub struct ActorGossip {
     /// This node.
     pub node: NodeId,
+    /// Whether this node is an enrolled gateway, which learns only the types of its namespace.
+    pub is_enrolled: bool,
     /// The actor runtime, whose router learns the owners.
     pub actors: Actors,
     /// The apps that host this node's actors, its own app among them.
@@ -223,8 +225,9 @@ impl KnownHosts {
         self.hosted.retain(|node| view.is_up(node));
         let digests = view
             .running_except(gossip.node)
+            .filter(|report| !gossip.is_enrolled || *report.namespace == *gossip.actors.namespace())
             .filter_map(|report| Some((report.node, *report.types.values().next()?)));
-        self.hosted.update(digests, |node| {
+        self.hosted.update(view, digests, |node| {
             let links = gossip.links.clone();
             Box::pin(async move {
                 let response = links

@@ -12,13 +12,14 @@ use std::sync::Arc;
 
 use callboard_base::clock;
 use callboard_machine::partition::DroppedFiring;
-use callboard_network::peer::PeerRefusal;
+use callboard_network::peer::{PeerId, PeerRefusal};
 use callboard_proto::calls as wire;
 use callboard_raft::StateRow;
 use callboard_types::{ActorKey, HashRange};
 use callboard_util::Instant;
 
 use crate::error::Error;
+use crate::protocol::gateway_rights::GatewayRights;
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::protocol::scan::{self, ListedRow, PAGE_BYTES, PartitionScan, RowList, ScanPage};
 use crate::router::{ActorRouter, RouteTarget};
@@ -173,14 +174,37 @@ impl RowGatherer {
     }
 
     /// Handles another node's request for rows of a partition.
-    pub async fn handle_scan(self, message: wire::Scan) -> Result<wire::Scanned, wire::ActorError> {
+    pub async fn handle_scan(
+        self,
+        from: Arc<PeerId>,
+        message: wire::Scan,
+    ) -> Result<wire::Scanned, wire::ActorError> {
         let (range, scan) = scan::decode_scan(message).map_err(wire::ActorError::malformed)?;
-        let page = match self.router.serving_state_for_range(range) {
-            Ok(state) => state.reads.list(&scan).await,
-            Err(error) => Err(error),
-        };
+        let page = self.read_for_peer(&from, range, &scan).await;
         page.map(scan::encode_page)
             .map_err(|error| self.router.encode_refusal(range.partition, &error))
+    }
+
+    /// Reads a page at this node's owner. An enrolled gateway gets only rows that it may read.
+    async fn read_for_peer(
+        &self,
+        from: &PeerId,
+        range: HashRange,
+        scan: &PartitionScan,
+    ) -> Result<ScanPage, OwnerError> {
+        let rights = GatewayRights::for_peer(from);
+        if let Some(rights) = rights {
+            rights
+                .check_scan(&scan.list)
+                .map_err(|part| OwnerError::forbidden(from, part))?;
+        }
+
+        let state = self.router.serving_state_for_range(range)?;
+        let mut page = state.reads.list(scan).await?;
+        if let Some(rights) = rights {
+            rights.truncate_page(&mut page);
+        }
+        Ok(page)
     }
 }
 

@@ -164,6 +164,9 @@
 //! - A reminder change that comes with a different trace is not part of the running turn. One that
 //!   is lost with a failed turn is reported, even after a crash (`app_writes.rs`;
 //!   `owner/intents.rs`).
+//! - An enrolled gateway reads, writes and hosts only what belongs to its namespace, and speaks
+//!   only for its own node and app (`protocol/gateway_rights.rs`; `owner/host_client.rs`). The
+//!   calls of a service reach it only from the senders that they declare (`owner/services.rs`).
 //! - A request that has reached an app is waited for; its actor is not removed or opened again
 //!   until then (`host/dispatch.rs`).
 

@@ -1,7 +1,8 @@
 //! Queries for what the actors of the cluster are doing. Each node reports on the partitions that
 //! it owns.
 //!
-//! The cluster API and the deadlock watch use the same queries.
+//! The cluster API and the deadlock watch use the same queries. Only full members own partitions,
+//! so only their reports of calls count: an enrolled gateway could invent a deadlock.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,10 +11,10 @@ use std::time::Duration;
 use callboard_actors_core::deadlock::{self, LiveCall, WaitCycle};
 use callboard_actors_core::mailbox::ActivationSummary;
 use callboard_base::clock;
-use callboard_network::peer::PeerHandlers;
+use callboard_network::peer::{PeerFailure, PeerHandlers, PeerId};
 use callboard_network::queries::NodeQueryClient;
 use callboard_telemetry::stats::ReportedDeliveries;
-use callboard_types::{ActorKey, NodeId};
+use callboard_types::{ActorKey, GatewayIdentity, NodeId};
 use callboard_util::Instant;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,7 @@ use crate::host::ActorHost;
 use crate::known_partitions::KnownPartitions;
 use crate::owner::OwnerState;
 use crate::partition_owners::PartitionOwners;
+use crate::protocol::gateway_rights::is_from_host;
 
 /// How many turns, and how many waiting calls, one node reports: the oldest ones.
 const MAX_REPORTED_CALLS: usize = 4_096;
@@ -41,7 +43,7 @@ pub struct RunningDeliveriesQuery {
 }
 
 callboard_network::declare_calls! {
-    "running-deliveries": RunningDeliveriesQuery => ReportedDeliveries;
+    "running-deliveries" from Members: RunningDeliveriesQuery => ReportedDeliveries;
 }
 
 /// The calls of all nodes, and the cycles among them.
@@ -62,10 +64,12 @@ pub struct CallSurvey {
 }
 
 impl CallSurvey {
-    /// Queries all nodes for the calls that have run or waited for at least `min_age`.
+    /// Queries all full members for the calls that have run or waited for at least `min_age`.
     pub async fn take(queries: &NodeQueryClient, min_age: Duration) -> Self {
         let began = clock::monotonic();
-        let gathered = queries.query_all(&LiveCallsQuery { least: min_age }).await;
+        let gathered = queries
+            .query_members(&LiveCallsQuery { least: min_age })
+            .await;
         let duration = clock::monotonic().saturating_since(began);
 
         let mut survey = Self {
@@ -118,7 +122,22 @@ struct CallsResponse {
     waiting: usize,
 }
 
-callboard_network::declare_calls! { "calls": LiveCallsQuery => CallsResponse; }
+impl CallsResponse {
+    /// Keeps only the turns that run in the app of an enrolled sidecar, which needs them to stop.
+    fn for_host(mut self, host: NodeId, gateway: &GatewayIdentity) -> Self {
+        self.calls
+            .retain(|call| call.host == Some(host.0) && gateway.is_in(&call.namespace));
+        Self {
+            running: self.calls.len(),
+            waiting: 0,
+            calls: self.calls,
+        }
+    }
+}
+
+callboard_network::declare_calls! {
+    "calls" from GatewaysIf(is_from_host): LiveCallsQuery => CallsResponse;
+}
 
 /// A query for active actors, in the order of their positions: partition, then slot.
 #[derive(Debug, Serialize, Deserialize)]
@@ -146,7 +165,9 @@ pub struct ActivationsResponse {
     pub active: usize,
 }
 
-callboard_network::declare_calls! { "activations": LiveActivationsQuery => ActivationsResponse; }
+callboard_network::declare_calls! {
+    "activations" from Members: LiveActivationsQuery => ActivationsResponse;
+}
 
 /// An active actor, as its owner sees it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -184,7 +205,7 @@ pub struct LiveActorResponse {
     pub timers: Vec<(String, String, Option<Duration>)>,
 }
 
-callboard_network::declare_calls! { "actor": LiveActorQuery => LiveActorResponse; }
+callboard_network::declare_calls! { "actor" from Members: LiveActorQuery => LiveActorResponse; }
 
 /// Handles the queries on this node.
 #[derive(Clone)]
@@ -197,12 +218,25 @@ pub(crate) struct LiveCallReporter {
 
 impl LiveCallReporter {
     pub fn serve(self, handlers: PeerHandlers) -> PeerHandlers {
-        let for_calls = self.clone();
         let for_activations = self.clone();
         handlers
-            .serve_query(move |query: LiveCallsQuery| for_calls.calls(query.least))
+            .serve_from(&self, Self::handle_calls_query)
             .serve_query(move |query: LiveActivationsQuery| for_activations.activations(&query))
             .serve_query(move |query: LiveActorQuery| self.actor(&query))
+    }
+
+    async fn handle_calls_query(
+        self,
+        from: Arc<PeerId>,
+        query: LiveCallsQuery,
+    ) -> Result<CallsResponse, PeerFailure> {
+        let mut response = self.calls(query.least);
+        if let Some(gateway) = &from.gateway {
+            response = response.for_host(from.node, gateway);
+        }
+
+        response.calls = within_budget(response.calls);
+        Ok(response)
     }
 
     /// The partitions whose lease this node holds. The calls of any other partition may have a new
@@ -236,7 +270,7 @@ impl LiveCallReporter {
 
         calls.sort_by_key(|call| (call.waits, call.since));
         CallsResponse {
-            calls: within_budget(calls),
+            calls,
             running,
             waiting,
         }
@@ -378,5 +412,41 @@ fn live_activation(state: &OwnerState, summary: &ActivationSummary) -> LiveActiv
         method: state.scheduler.calls.running_method(&summary.actor),
         last_turn: clock::monotonic().saturating_since(summary.last_start),
         waiting: summary.waiting,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_types::{GatewayRole, ProofId};
+
+    use super::*;
+
+    #[test]
+    fn an_enrolled_sidecar_sees_only_the_turns_in_its_own_app() {
+        let turn = |namespace: &str, host| LiveCall {
+            namespace: namespace.to_owned(),
+            host,
+            ..LiveCall::default()
+        };
+        let all = CallsResponse {
+            calls: vec![
+                turn("prod", Some(7)),
+                turn("dev", Some(8)),
+                turn("dev", None),
+                turn("dev", Some(7)),
+            ],
+            running: 3,
+            waiting: 1,
+        };
+        let sidecar = GatewayIdentity {
+            role: GatewayRole::Sidecar,
+            namespace: "dev".to_owned(),
+            app_id: "blog".to_owned(),
+            proof: ProofId(1),
+        };
+
+        let seen = all.for_host(NodeId(7), &sidecar);
+        assert_eq!(seen.calls, [turn("dev", Some(7))]);
+        assert_eq!((seen.running, seen.waiting), (1, 0));
     }
 }

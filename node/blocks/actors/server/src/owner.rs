@@ -99,6 +99,7 @@ pub use drain::{NextOwner, RunningJob};
 pub use handed_turns::HandedTurns;
 pub use partition_owner::PartitionOwner;
 pub use reminder_shares::ReminderShares;
+pub(crate) use requests::cap_write_time;
 pub use services::{
     EpochCalls, EpochService, FiringOutcome, OwnedEpoch, OwnerService, OwnerServices, ServiceFiring,
 };

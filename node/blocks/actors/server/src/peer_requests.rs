@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use callboard_network::peer::{PeerFailure, PeerHandlers, PeerId};
+use callboard_network::peer::{FieldLimitedBodies, PeerFailure, PeerHandlers, PeerId};
 use callboard_proto::calls as wire;
 use callboard_types::{Epoch, PartitionId};
 use callboard_util::Instant;
@@ -10,29 +10,35 @@ use callboard_util::Instant;
 use crate::host::service::HostService;
 use crate::owner::host_client::HostClient;
 use crate::owner::{HandedTurns, PartitionOwner};
+use crate::protocol::gateway_rights::is_from_host;
 use crate::protocol::{HostLeaseEnd, convert_handover, failure};
 use crate::runtime::Actors;
 
 callboard_network::declare_calls! {
     for Actors;
-    // To the owner of a partition.
-    ActorRequest: wire::ActorRequest => wire::ActorResponse, wire::ActorError, CancelWithCaller;
-    Scan: wire::Scan => wire::Scanned, wire::ActorError, CancelWithCaller;
-    Prove: wire::Prove => wire::Nothing, wire::ActorError, CancelWithCaller;
-    Load: wire::Load => wire::Loaded, wire::ActorError, CancelWithCaller;
-    HostPing: wire::Ping => wire::Pong, PeerFailure, RunToCompletion;
+    // To the owner of a partition. `GatewayRights` checks the content of the first two.
+    ActorRequest from Any:
+        wire::ActorRequest => wire::ActorResponse, wire::ActorError, CancelWithCaller,
+        FieldLimitedBodies;
+    Scan from Any: wire::Scan => wire::Scanned, wire::ActorError, CancelWithCaller;
+    Prove from Any: wire::Prove => wire::Nothing, wire::ActorError, CancelWithCaller;
+    Load from Members: wire::Load => wire::Loaded, wire::ActorError, CancelWithCaller;
+    HostPing from GatewaysIf(is_from_host): wire::Ping => wire::Pong, PeerFailure, RunToCompletion;
     // Between one owner of a partition and the next. The cluster declares `HandoverOffer`.
-    Handover: wire::HandoverNotice => wire::Nothing, PeerFailure, RunToCompletion;
-    AwaitTurn: wire::AwaitTurn => wire::TurnOutcome, PeerFailure, CancelWithCaller;
-    TurnVerdict: wire::TurnVerdict => wire::Nothing, PeerFailure, RunToCompletion;
+    Handover from Members: wire::HandoverNotice => wire::Nothing, PeerFailure, RunToCompletion;
+    AwaitTurn from Members: wire::AwaitTurn => wire::TurnOutcome, PeerFailure, CancelWithCaller;
+    TurnVerdict from Members: wire::TurnVerdict => wire::Nothing, PeerFailure, RunToCompletion;
     // To a host. If a turn or a job fails, the failure contains an `ActorError`.
-    Dispatch: wire::Dispatch => wire::AppResponse, PeerFailure, CancelWithCaller;
-    RunJob: wire::RunJob => wire::AppResponse, PeerFailure, CancelWithCaller;
-    Deactivate: wire::Deactivate => wire::Deactivated, PeerFailure, RunToCompletion;
-    Seal: wire::Seal => wire::SealReport, PeerFailure, RunToCompletion;
-    Retoken: wire::Retoken => wire::Retokened, PeerFailure, RunToCompletion;
-    Quiet: wire::Quiet => wire::Nothing, PeerFailure, CancelWithCaller;
-    Hosted: wire::HostedQuery => wire::Hosted, PeerFailure, RunToCompletion;
+    Dispatch from Members:
+        wire::Dispatch => wire::AppResponse, PeerFailure, CancelWithCaller, FieldLimitedBodies;
+    RunJob from Members:
+        wire::RunJob => wire::AppResponse, PeerFailure, CancelWithCaller, FieldLimitedBodies;
+    Deactivate from Members: wire::Deactivate => wire::Deactivated, PeerFailure, RunToCompletion;
+    Seal from Members: wire::Seal => wire::SealReport, PeerFailure, RunToCompletion;
+    Retoken from Members: wire::Retoken => wire::Retokened, PeerFailure, RunToCompletion;
+    Quiet from Members: wire::Quiet => wire::Nothing, PeerFailure, CancelWithCaller;
+    Hosted from Any:
+        wire::HostedQuery => wire::Hosted, PeerFailure, RunToCompletion, FieldLimitedBodies;
 }
 
 impl Actors {
@@ -50,7 +56,7 @@ impl Actors {
             .serve(&host, HostService::run_job)
             .serve_from(&host, HostService::retoken)
             .serve(&host, HostService::wait_quiet)
-            .serve(&host, handle_hosted_query)
+            .serve_from(&(self.clone(), host.clone()), handle_hosted_query)
             .serve(&(self.clone(), host.clone()), handle_handover_offer)
             .serve(&(self.clone(), host.clone()), handle_handover_notice)
             .serve(self.owners().handed_turns(), handle_await_turn)
@@ -60,10 +66,18 @@ impl Actors {
     }
 }
 
+/// Returns the actor types of this node's app. An enrolled gateway gets only those of its own
+/// namespace, because it calls no other actors.
 async fn handle_hosted_query(
-    host: Arc<HostService>,
+    (actors, host): (Actors, Arc<HostService>),
+    from: Arc<PeerId>,
     _: wire::HostedQuery,
 ) -> Result<wire::Hosted, PeerFailure> {
+    if let Some(gateway) = &from.gateway
+        && !gateway.is_in(actors.namespace())
+    {
+        return Err(from.refuse("a query for the actor types of another namespace"));
+    }
     Ok(host.hosted())
 }
 

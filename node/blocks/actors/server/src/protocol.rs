@@ -9,11 +9,13 @@
 //!
 //! `actor_turn`, `handover`, `load` and `scan` have the types for turns, changes of owner, bulk
 //! writes and lists. `owner_error` and `host_error` say why an owner or a host fails a request.
+//! `gateway_rights` decides which requests an enrolled gateway may send.
 
 mod actor_turn;
 pub mod convert;
 pub mod convert_handover;
 pub(crate) mod failure;
+pub(crate) mod gateway_rights;
 pub(crate) mod handover;
 pub(crate) mod host_error;
 pub mod load;
@@ -29,13 +31,17 @@ use bytes::Bytes;
 use callboard_actors_core::handlers::WriteOrigin;
 use callboard_base::clock;
 use callboard_machine::partition::{ActorOp, StateValue, StoredReminder};
-use callboard_types::{FencingToken, HashRange, NodeId, Timestamp, WriteNumber};
+use callboard_network::peer::PeerId;
+use callboard_types::{
+    ActorKey, FencingToken, HashRange, NodeId, PartitionMap, ShardKey, Timestamp, WriteNumber,
+};
 use callboard_util::Instant;
 use http::Response;
 use serde::{Deserialize, Serialize};
 
 pub use self::actor_turn::{ActorTurn, EventMark, TickRef};
 pub(crate) use self::actor_turn::{MAX_WAIT, TURN_WAIT, turn_mark};
+pub use self::gateway_rights::ALIASES_KEY;
 
 /// A request to the owner of an actor.
 #[derive(Debug, Clone)]
@@ -122,6 +128,9 @@ pub struct ServiceRequest {
     pub body: Bytes,
     /// Whether the router may send the request again after its response was lost.
     pub is_idempotent: bool,
+    /// The node that has forwarded the request, or `None` for this node. The receiver sets it from
+    /// the link, and no message contains it.
+    pub sender: Option<Arc<PeerId>>,
 }
 
 impl ActorRequest {
@@ -187,6 +196,11 @@ impl ActorRequest {
             | ActorRequest::Service(_) => None,
         }
     }
+}
+
+/// Whether a topic shard is in the partition of `key`, and stays there through all splits.
+pub(crate) fn is_colocated(shard: &ShardKey, key: &ActorKey, map: PartitionMap) -> bool {
+    shard.number % map.max_count() == map.colocated_shard(key)
 }
 
 /// The activation that makes a write.

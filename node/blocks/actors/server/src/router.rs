@@ -25,7 +25,7 @@ use callboard_config::NodeLimits;
 use callboard_machine::partition::ActorOp;
 use callboard_network::meta::MetaClient;
 use callboard_network::node_client::{LinkError, MAX_BODY, NodeClient};
-use callboard_network::peer::{PeerRefusal, PeerRequest};
+use callboard_network::peer::{PeerId, PeerRefusal, PeerRequest};
 use callboard_proto::calls as wire;
 use callboard_types::{ActorKey, ClusterId, Epoch, HashRange, NodeId, PartitionId, PartitionMap};
 use callboard_util::Instant;
@@ -38,12 +38,13 @@ use crate::counters::ActorCounters;
 use crate::error::Error;
 use crate::known_partitions::KnownPartitions;
 use crate::owner::host_catalog::HostCatalog;
-use crate::owner::{OwnerState, PartitionOwner};
+use crate::owner::{OwnerState, PartitionOwner, cap_write_time};
 use crate::owner_cache::OwnerCache;
 use crate::partition_owners::PartitionOwners;
+use crate::protocol::gateway_rights::{GatewayRights, check_command_size};
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::protocol::{
-    ActorRequest, ActorResponse, ActorTurn, MAX_WAIT, TURN_WAIT, convert, failure,
+    ActorRequest, ActorResponse, ActorTurn, MAX_WAIT, TURN_WAIT, convert, failure, is_colocated,
 };
 use crate::stop_flags::StopFlags;
 
@@ -640,12 +641,20 @@ impl ActorRouter {
     /// forward it to each other without end.
     pub(crate) async fn handle_forwarded(
         self: Arc<Self>,
+        from: Arc<PeerId>,
         message: wire::ActorRequest,
     ) -> Result<wire::ActorResponse, wire::ActorError> {
         self.counters.record_received();
+        if from.gateway.is_some() {
+            check_command_size(&message)
+                .map_err(|part| failure::encode(&OwnerError::forbidden(&from, part), None))?;
+        }
+
         let length = message.encoded_len() as u64;
-        let (actor, request) = convert::decode_actor_request(self.cluster, message)
+        let (actor, mut request) = convert::decode_actor_request(self.cluster, message)
             .map_err(wire::ActorError::malformed)?;
+        self.authorize(from, &actor, &mut request)
+            .map_err(|error| failure::encode(&error, None))?;
 
         // A turn may wait for long, so its body counts against this node's memory limit.
         let memory = if let ActorRequest::Turn(turn) = &request {
@@ -673,6 +682,27 @@ impl ActorRouter {
         response
             .map(convert::encode_actor_response)
             .map_err(|error| self.encode_refusal(partition, &error))
+    }
+
+    /// Refuses what an enrolled gateway may not send, and caps the time of its writes. A request
+    /// for a service gets its sender, because the service has rules of its own.
+    fn authorize(
+        &self,
+        from: Arc<PeerId>,
+        actor: &ActorKey,
+        request: &mut ActorRequest,
+    ) -> Result<(), OwnerError> {
+        if let Some(rights) = GatewayRights::for_peer(&from) {
+            rights
+                .check_request(actor, request, self.partitions.map())
+                .map_err(|part| OwnerError::forbidden(&from, part))?;
+            cap_write_time(actor, request, clock::wall());
+        }
+
+        if let ActorRequest::Service(request) = request {
+            request.sender = Some(from);
+        }
+        Ok(())
     }
 
     /// The state of the partition's epoch, if this node owns it.
@@ -722,7 +752,7 @@ fn has_foreign_shard(actor: &ActorKey, request: &ActorRequest, map: PartitionMap
     };
     ops.iter().any(|op| {
         matches!(op, ActorOp::Topic { shard, .. }
-            if shard.number % map.max_count() != map.colocated_shard(actor))
+            if !is_colocated(shard, actor, map))
     })
 }
 

@@ -202,7 +202,7 @@ impl Actors {
             app_id: config.app_id.clone(),
             host: host.clone(),
             meta,
-            may_store: config.role.is_none(),
+            may_store: config.role.is_none() && config.enrolled_role().is_none(),
             neighbours: if config.join.is_empty() {
                 local_nodes
             } else {
@@ -375,6 +375,7 @@ fn encode_service_request<R: PeerRequest<L>, L>(
         range,
         body: body.clone(),
         is_idempotent,
+        sender: None,
     }
 }
 
@@ -1083,8 +1084,8 @@ impl Actors {
         };
         reporter
             .serve(handlers)
-            .serve(&self.inner.router, ActorRouter::handle_forwarded)
-            .serve(&self.inner.gatherer, RowGatherer::handle_scan)
+            .serve_from(&self.inner.router, ActorRouter::handle_forwarded)
+            .serve_from(&self.inner.gatherer, RowGatherer::handle_scan)
             .serve(&self.loader(), BatchLoader::handle_load)
             .serve(&self.inner.prover, OwnershipProver::handle_prove)
     }

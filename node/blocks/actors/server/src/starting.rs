@@ -80,6 +80,7 @@ impl StartingActors {
             },
             gossip: ActorGossip {
                 node: context.node,
+                is_enrolled: context.config.enrolled_role().is_some(),
                 actors,
                 hosts,
                 owner_nodes,

@@ -23,7 +23,8 @@ pub(crate) struct TypeRegistrar {
     pub app_id: String,
     pub host: ActorHost,
     pub meta: MetaClient,
-    /// Whether the node may change its role from gateway to storage: the user has not set a role.
+    /// Whether the node may change its role from gateway to storage: the user has not set a role,
+    /// and the node is not an enrolled gateway, which has none of the cluster's keys.
     pub may_store: bool,
     /// The other nodes of this machine. `None` if the user gave the address of the cluster, or
     /// turned this discovery off.
@@ -106,9 +107,9 @@ impl TypeRegistrar {
     /// Turns a gateway whose app hosts actors into a storage node. Returns false if the attempt
     /// must be repeated.
     ///
-    /// The node stays a gateway if the user has set its role, or if another node of the cluster
-    /// shares its store on this machine: a second replica on the same disk would protect nothing,
-    /// and the cluster would then need both nodes.
+    /// The node stays a gateway if it [may not store](Self::may_store), or if another node of the
+    /// cluster shares its store on this machine: a second replica on the same disk would protect
+    /// nothing, and the cluster would then need both nodes.
     async fn become_storage(&self) -> bool {
         let state = self.meta.state();
         let node = self.node;

@@ -493,7 +493,16 @@ async fn defined_stores(
     name: Option<&str>,
 ) -> Vec<DefinedStore> {
     let responses = api.queries.query_all(&DefinedStoresQuery).await.responses;
-    let mut stores: Vec<DefinedStore> = responses.into_values().flatten().collect();
+    let meta = api.state.actors.meta().borrow().clone();
+
+    let mut stores = Vec::new();
+    for (node, mut defined) in responses {
+        // An enrolled gateway speaks only for its own namespace.
+        if let Some(gateway) = meta.gateway(node) {
+            defined.retain(|store| gateway.is_in(&store.namespace));
+        }
+        stores.extend(defined);
+    }
     stores.retain(|store| {
         namespace.is_none_or(|only| only == store.namespace)
             && name.is_none_or(|only| only == store.name)

@@ -15,7 +15,7 @@ const MAX_STORES: usize = 100;
 pub struct DefinedStoresQuery;
 
 callboard_network::declare_calls! {
-    "configuration-stores": DefinedStoresQuery => Vec<DefinedStore>;
+    "configuration-stores" from Members: DefinedStoresQuery => Vec<DefinedStore>;
 }
 
 /// A configuration store in the resource files of a node.

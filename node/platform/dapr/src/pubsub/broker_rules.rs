@@ -19,7 +19,7 @@ mod values;
 pub use component_rules::PubsubRules;
 pub(crate) use component_rules::{is_setting, is_setting_for};
 pub(crate) use publish_terms::PublishTerms;
-pub use subscription_terms::{BindingKey, SubscriptionTerms};
+pub use subscription_terms::{BindingKey, MAX_BINDINGS_BYTES, SubscriptionTerms};
 pub use table::ROUTING_KEY;
 pub use values::RuleError;
 

@@ -39,7 +39,7 @@ use crate::pubsub::received::ReceivedEvent;
 pub const EVENT_STEPS: u64 = 1 << 27;
 
 /// The longest expression in bytes.
-const MAX_EXPRESSION_BYTES: usize = 4_096;
+pub const MAX_EXPRESSION_BYTES: usize = 4_096;
 /// The maximum nesting of brackets or operators. Parsing and running need stack for each.
 const MAX_DEPTH: u16 = 32;
 /// The steps to parse one byte of an expression.

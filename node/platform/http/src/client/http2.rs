@@ -13,7 +13,7 @@
 //! processed).
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -23,16 +23,18 @@ use callboard_base::clock;
 use callboard_base::sockets::TcpStream;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_util::Instant;
-use futures_util::future::BoxFuture;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
 use http::{Request, Response, Uri, uri};
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::{Mutex, MutexGuard};
+use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use super::http1::{ReadError, SendError, WriteGate};
-use super::net::{DialError, ServerAddress, describe};
+use super::net::{ClientStream, DialError, ServerAddress, describe};
 use crate::body::Body;
 use crate::grpc::headers::is_grpc;
 use crate::{CONNECTION_WINDOW, body, tunnel_mark};
@@ -61,6 +63,20 @@ const PING_TIMEOUT: Duration = Duration::from_secs(15);
 pub type ConnectionOpener =
     Box<dyn Fn(ServerAddress) -> BoxFuture<'static, Result<TcpStream, DialError>> + Send + Sync>;
 
+/// Examines the verified certificates of a server, before anything is sent to it. Returns `None` if
+/// they are valid for as long as the connection lasts.
+pub type CertificateCheck = Box<
+    dyn Fn(&[CertificateDer<'static>]) -> Result<Option<CertificateWatch>, DialError> + Send + Sync,
+>;
+
+/// The events that end the trust in a server's certificate.
+pub struct CertificateWatch {
+    /// When this resolves, the connection finishes its calls, and later calls use another one.
+    pub expired: BoxFuture<'static, ()>,
+    /// When this resolves, the connection closes at once, and its calls fail.
+    pub revoked: BoxFuture<'static, ()>,
+}
+
 /// The connections to one server. Its owner calls [`Http2Pool::sweep`] from time to time.
 pub struct Http2Pool {
     address: ServerAddress,
@@ -73,6 +89,7 @@ pub struct Http2Pool {
     /// a connection on which it gets pings.
     to_node: bool,
     opener: OnceLock<ConnectionOpener>,
+    certificate_check: OnceLock<CertificateCheck>,
     tasks: Tasks,
     connections: Mutex<Vec<Arc<Http2Connection>>>,
     /// Held while a connection is opened. Contains when and why the last attempt failed.
@@ -85,9 +102,15 @@ struct Http2Connection {
     total_weight: AtomicUsize,
     /// When the last call ended, or when the connection was opened.
     idle_since: Mutex<Instant>,
+    /// Whether the server's certificate has expired.
+    has_expired: Arc<AtomicBool>,
 }
 
 impl Http2Connection {
+    fn takes_calls(&self) -> bool {
+        !self.sender.is_closed() && !self.has_expired.load(Ordering::Relaxed)
+    }
+
     fn is_stale(&self, idle_timeout: Duration) -> bool {
         self.total_weight.load(Ordering::Acquire) == 0
             && clock::monotonic().saturating_since(*self.idle_since.lock()) > idle_timeout
@@ -167,6 +190,7 @@ impl Http2Pool {
             idle_timeout,
             to_node,
             opener: OnceLock::new(),
+            certificate_check: OnceLock::new(),
             tasks,
             connections: Mutex::default(),
             dialling: tokio::sync::Mutex::default(),
@@ -176,6 +200,11 @@ impl Http2Pool {
     /// Uses `opener` instead of [`ServerAddress::connect`]. Only the first call has an effect.
     pub fn set_opener(&self, opener: ConnectionOpener) {
         self.opener.get_or_init(|| opener);
+    }
+
+    /// Applies `check` to each connection that is opened. Only the first call has an effect.
+    pub fn set_certificate_check(&self, check: CertificateCheck) {
+        self.certificate_check.get_or_init(|| check);
     }
 
     /// The address of the server.
@@ -345,11 +374,11 @@ impl Http2Pool {
         drop(self.prune_connections());
     }
 
-    /// Drops connections that have ended or were idle for too long, and returns the others.
+    /// Drops connections that take no more calls or were idle for too long, and returns the others.
     fn prune_connections(&self) -> MutexGuard<'_, Vec<Arc<Http2Connection>>> {
         let mut connections = self.connections.lock();
         connections.retain(|connection| {
-            !connection.sender.is_closed() && !connection.is_stale(self.idle_timeout)
+            connection.takes_calls() && !connection.is_stale(self.idle_timeout)
         });
         connections
     }
@@ -360,18 +389,35 @@ impl Http2Pool {
             .retain(|connection| !Arc::ptr_eq(connection, ended));
     }
 
+    /// Connects to the server, and checks its certificates.
+    async fn dial(&self) -> Result<(ClientStream, Option<CertificateWatch>), DialError> {
+        let (stream, _meter) = match self.opener.get() {
+            Some(open) => {
+                self.address
+                    .secure(open(self.address.clone()).await?)
+                    .await?
+            }
+            None => self.address.dial().await?,
+        };
+
+        let watch = match self.certificate_check.get() {
+            Some(check) => check(stream.server_certificates())?,
+            None => None,
+        };
+        Ok((stream, watch))
+    }
+
     fn connect(&self) -> BoxFuture<'_, Result<Arc<Http2Connection>, SendError>> {
         Box::pin(async move {
-            let (stream, _meter) = match self.opener.get() {
-                Some(open) => {
-                    self.address
-                        .secure(open(self.address.clone()).await?)
-                        .await?
-                }
-                None => self.address.dial().await?,
-            };
+            let (stream, watch) = self.dial().await?;
+            let (expired, revoked) = watch
+                .map(|watch| (watch.expired, watch.revoked.shared()))
+                .unzip();
 
-            let mut builder = http2::Builder::new(TaskSpawner(self.tasks.clone()));
+            let mut builder = http2::Builder::new(ConnectionSpawner {
+                spawner: TaskSpawner(self.tasks.clone()),
+                revoked,
+            });
             builder
                 .timer(TokioTimer::new())
                 .initial_stream_window_size(STREAM_WINDOW)
@@ -394,11 +440,14 @@ impl Http2Pool {
                 Err(_) => return Err(SendError::NotSent("HTTP/2 handshake timeout".to_owned())),
             };
 
+            let has_expired = Arc::<AtomicBool>::default();
+            let expiry = record_expiry(expired, has_expired.clone());
             let tasks = self.tasks.clone();
             self.tasks.spawn(TaskKind::Work, "app-http2", async move {
                 tokio::select! {
                     biased;
                     () = tasks.stopping() => {}
+                    () = expiry => {}
                     result = driver => if let Err(error) = result {
                         tracing::debug!(
                             error = %describe(&error),
@@ -413,9 +462,19 @@ impl Http2Pool {
                 sender,
                 total_weight: AtomicUsize::new(0),
                 idle_since,
+                has_expired,
             }))
         })
     }
+}
+
+/// Sets `has_expired` when `expired` resolves. Never returns, because the connection stays open.
+async fn record_expiry(expired: Option<BoxFuture<'static, ()>>, has_expired: Arc<AtomicBool>) {
+    if let Some(expired) = expired {
+        expired.await;
+        has_expired.store(true, Ordering::Relaxed);
+    }
+    std::future::pending().await
 }
 
 /// Returns the request, and a cell that gets the reason if its body fails. hyper itself reports
@@ -521,6 +580,35 @@ where
 {
     fn execute(&self, future: F) {
         self.0.spawn(TaskKind::Work, "http2", future);
+    }
+}
+
+/// Runs the tasks of one connection until its server's certificate is revoked.
+///
+/// One of these tasks has the socket. Dropping hyper's handles instead would close the connection
+/// only after its last stream.
+#[derive(Clone)]
+struct ConnectionSpawner {
+    spawner: TaskSpawner,
+    revoked: Option<Shared<BoxFuture<'static, ()>>>,
+}
+
+impl<F> hyper::rt::Executor<F> for ConnectionSpawner
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    fn execute(&self, future: F) {
+        let Some(revoked) = self.revoked.clone() else {
+            return self.spawner.execute(future);
+        };
+
+        self.spawner.execute(async move {
+            tokio::select! {
+                biased;
+                () = revoked => {}
+                () = future => {}
+            }
+        });
     }
 }
 

@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::ClientConfig;
-use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 
 use super::egress;
 
@@ -339,6 +339,17 @@ impl ClientStream {
             },
             meter,
         )
+    }
+
+    /// Returns the certificates that the server has shown. There are none without TLS.
+    pub(super) fn server_certificates(&self) -> &[CertificateDer<'static>] {
+        match &self.io {
+            ClientIo::Tcp(_) => &[],
+            ClientIo::Tls(tls) => {
+                let (_tcp, session) = tls.get_ref();
+                session.peer_certificates().unwrap_or_default()
+            }
+        }
     }
 
     fn tcp(&self) -> &TcpStream {

@@ -5,7 +5,7 @@
 //! that other nodes keep theirs. Most SDKs do not pass the trace on, so the node *guesses* which
 //! turn has made a call.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,6 +15,7 @@ use callboard_types::{ActorKey, Timestamp};
 use callboard_util::Instant;
 use parking_lot::{Mutex, MutexGuard};
 use prometheus::proto::{Bucket, Histogram, MetricFamily, MetricType};
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::counts::{
@@ -48,6 +49,17 @@ const MAX_GUESSES: u32 = 16;
 /// How many running deliveries a node reports.
 const MAX_REPORTED_DELIVERIES: usize = 1_000;
 
+/// A short hash of a trace's id. It finds the trace at a node that has it, and does not reveal the
+/// id to any other. Several traces may have the same one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TraceFingerprint(usize);
+
+impl From<u128> for TraceFingerprint {
+    fn from(trace: u128) -> Self {
+        Self(hash_trace_id(trace))
+    }
+}
+
 /// The statistics of a node. Clones share them.
 #[derive(Clone)]
 pub struct CallStats(Arc<StatsShards>);
@@ -71,7 +83,8 @@ struct StatsShards {
     keys_in_app: AtomicU64,
     /// The guesses since the app was last idle.
     guesses: AtomicU32,
-    notices: Mutex<Vec<TraceNotice>>,
+    /// The notices that wait to be sent, each with the namespace of its call.
+    notices: Mutex<Vec<(String, TraceNotice)>>,
     notices_ready: Notify,
 }
 
@@ -178,15 +191,26 @@ impl CallStats {
                 namespace,
                 callee,
             });
-            self.announce(kept_trace.notices());
+            self.announce_linked(kept_trace.linked_notices());
+            self.announce(name.namespace, [kept_trace.notice()].into_iter());
         }
     }
 
+    /// Queues the notices of linked traces. Those are of calls that the node's own app has made.
+    fn announce_linked(&self, notices: impl Iterator<Item = TraceNotice>) {
+        let [namespace, _app_id] = self.app();
+        self.announce(namespace, notices);
+    }
+
     /// Queues notices for the other nodes, and drops those that do not fit.
-    fn announce(&self, notices: impl Iterator<Item = TraceNotice>) {
+    fn announce(&self, namespace: &str, notices: impl Iterator<Item = TraceNotice>) {
         let mut waiting = self.0.notices.lock();
         let capacity = MAX_PENDING_NOTICES.saturating_sub(waiting.len());
-        waiting.extend(notices.take(capacity));
+        waiting.extend(
+            notices
+                .take(capacity)
+                .map(|notice| (namespace.to_owned(), notice)),
+        );
         if !waiting.is_empty() {
             self.0.notices_ready.notify_one();
         }
@@ -232,11 +256,14 @@ impl CallStats {
 
 /// Queries by other nodes and by operators.
 impl CallStats {
-    /// Waits for notices of traces that this node keeps. Other nodes may have steps of these
-    /// traces, and drop them soon unless they are notified.
-    pub async fn next_notices(&self) -> Vec<TraceNotice> {
+    /// Waits for notices of traces that this node keeps, and returns them by namespace. Other nodes
+    /// may have steps of these traces, and drop them soon unless they are notified.
+    pub async fn next_notices(&self) -> BTreeMap<String, Vec<TraceNotice>> {
         loop {
-            let notices = std::mem::take(&mut *self.0.notices.lock());
+            let mut notices = BTreeMap::<_, Vec<_>>::new();
+            for (namespace, notice) in std::mem::take(&mut *self.0.notices.lock()) {
+                notices.entry(namespace).or_default().push(notice);
+            }
             if !notices.is_empty() {
                 return notices;
             }
@@ -259,9 +286,9 @@ impl CallStats {
                 && !log.is_kept(notice.trace)
                 && let Some(kept_trace) = log.keep(*notice, now)
             {
-                self.announce(
+                self.announce_linked(
                     kept_trace
-                        .notices()
+                        .linked_notices()
                         .filter(|linked| linked.trace != notice.trace),
                 );
             }
@@ -378,6 +405,16 @@ impl CallStats {
             }));
         }
         calls
+    }
+
+    /// Returns the ids of this node's traces that have one of these fingerprints.
+    pub fn find_traces(&self, fingerprints: &[TraceFingerprint]) -> Vec<u128> {
+        let mut traces = BTreeSet::new();
+        for TraceFingerprint(hash) in fingerprints {
+            let log = self.0.steps[hash % SHARDS].lock();
+            traces.extend(log.traces().filter(|trace| hash_trace_id(*trace) == *hash));
+        }
+        traces.into_iter().collect()
     }
 
     /// Returns this node's steps of the given traces.

@@ -153,18 +153,20 @@ impl KeptTrace {
         }
     }
 
-    /// Returns notices for this trace, and for the traces of the calls that its turns have made
-    /// without its context.
-    pub fn notices(&self) -> impl Iterator<Item = TraceNotice> {
+    /// Returns the notice for this trace.
+    pub fn notice(&self) -> TraceNotice {
+        self.notice
+    }
+
+    /// Returns notices for the traces of the calls that its turns have made without its context.
+    pub fn linked_notices(&self) -> impl Iterator<Item = TraceNotice> {
         let linked = self.steps.iter().filter_map(|step| step.link);
         // Linked traces all go into group 0, so that they evict each other and not the notable
         // calls.
-        linked
-            .map(|link| TraceNotice {
-                trace: link.trace,
-                group: 0,
-            })
-            .chain([self.notice])
+        linked.map(|link| TraceNotice {
+            trace: link.trace,
+            group: 0,
+        })
     }
 }
 
@@ -263,6 +265,13 @@ impl StepLog {
         self.kept
             .iter()
             .filter(move |kept| kept.notice.group == group)
+    }
+
+    /// Returns the ids of the traces that have steps here. An id may appear several times.
+    pub fn traces(&self) -> impl Iterator<Item = u128> {
+        let kept = self.kept.iter().map(|kept| kept.notice.trace);
+        let in_rings = self.lasting.iter().chain(&self.recent);
+        kept.chain(in_rings.map(|step| step.context.trace))
     }
 
     /// Returns the steps of a trace, and whether there were more.

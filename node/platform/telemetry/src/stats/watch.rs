@@ -635,11 +635,13 @@ mod tests {
 
         let (notices, listed) = (entrance.next_notices().await, entrance.notable_calls());
         let trace = listed[0].step.trace;
+        let notices = &notices[&listed[0].namespace];
         assert_eq!(
             (listed[0].step.name.as_str(), notices[0].trace),
             ("Cat/felix.purr", trace)
         );
-        host.keep(&notices);
+        assert_eq!(host.find_traces(&[trace.into()]), [trace]);
+        host.keep(notices);
         (0..20_000).for_each(|_| host.turn(&felix, PATH, None, None).end(OK));
         let all = [&entrance, &owner, &host].map(|node| kinds(node, trace));
         assert_eq!(all, [vec!["call"], vec!["mailbox"], vec!["write", "turn"]]);

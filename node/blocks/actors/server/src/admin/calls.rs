@@ -45,7 +45,15 @@ pub async fn running(admin: &ActorAdmin, request: ListCalls) -> Result<RunningCa
     )
     .await;
 
-    let delivering: usize = apps.responses.values().map(|app| app.running).sum();
+    // An enrolled gateway speaks only for its own app.
+    let meta = admin.actors.meta().borrow().clone();
+    apps.responses.retain(|node, app| {
+        meta.gateway(*node)
+            .is_none_or(|gateway| gateway.is_app(&app.namespace, &app.app))
+    });
+
+    let counts = apps.responses.values().map(|app| app.running);
+    let delivering = counts.fold(0, usize::saturating_add);
     // Deliveries have no actor type, so a filter by type excludes them all.
     apps.responses.retain(|_, app| {
         actor_type.is_none() && namespace.is_none_or(|name| name == app.namespace)
@@ -104,7 +112,7 @@ pub async fn running(admin: &ActorAdmin, request: ListCalls) -> Result<RunningCa
         turns: turns.collect(),
         cycles: cycles.collect(),
         deliveries: longest_deliveries(admin, apps.responses, limit),
-        running: survey.running + delivering,
+        running: survey.running.saturating_add(delivering),
         delivering,
         waiting: survey.waiting,
         silent: node_names(admin, &(&survey.unresponsive | &apps.unresponsive)),
@@ -166,7 +174,7 @@ pub async fn activations(
         from,
         limit,
     };
-    let gathered = admin.queries.query_all(&query).await;
+    let gathered = admin.queries.query_members(&query).await;
 
     // The page ends at the earliest position where a node has stopped listing. That node may have
     // more actors after it, which a longer page would skip.
@@ -225,9 +233,8 @@ pub async fn activation(admin: &ActorAdmin, request: GetActivation) -> Result<Li
     let namespace = namespace.unwrap_or_else(|| admin.actors.namespace().to_owned());
 
     let queries = &admin.queries;
-    let gathered = queries
-        .query_all(&LiveActorQuery([namespace, actor_type, id]))
-        .await;
+    let query = LiveActorQuery([namespace.clone(), actor_type, id]);
+    let gathered = queries.query_namespace(&namespace, &query).await;
 
     let has_calls = gathered
         .responses
@@ -244,8 +251,8 @@ pub async fn activation(admin: &ActorAdmin, request: GetActivation) -> Result<Li
         silent: node_names(admin, &gathered.unresponsive),
         ..LiveActor::default()
     };
+    let meta = admin.actors.meta().borrow().clone();
     for (responder, response) in gathered.responses {
-        actor.partition = response.partition;
         for (timer, period, due_in) in response.timers {
             let due_in_ms = due_in.map(millis);
             actor.timers.push(LiveTimer {
@@ -255,6 +262,12 @@ pub async fn activation(admin: &ActorAdmin, request: GetActivation) -> Result<Li
                 due_in_ms,
             });
         }
+
+        // An enrolled gateway may keep timers, but owns no partition.
+        if meta.gateway(responder).is_some() {
+            continue;
+        }
+        actor.partition = response.partition;
         if response.owns {
             actor.owner = Some(node_name(admin, responder.0));
             actor.activation = response

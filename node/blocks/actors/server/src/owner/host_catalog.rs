@@ -16,6 +16,7 @@ use callboard_actors_core::missed::MissedFirings;
 use callboard_cluster_core::view::{ClusterView, NodePresence, NodeReport};
 use callboard_dapr::actor_config::ActorTypeConfig;
 use callboard_dapr::reminder::job;
+use callboard_machine::limits::MAX_TYPES;
 use callboard_types::{ActorKey, NodeId};
 use callboard_util::Instant;
 use parking_lot::{Mutex, RwLock};
@@ -93,7 +94,7 @@ pub(crate) struct HostCatalog {
     /// host of a type is leaving, and when this node has just started and has not heard from the
     /// hosts.
     last_configs: Mutex<HashMap<TypeKey, ActorTypeConfig>>,
-    /// The types that have been in the directory at any time.
+    /// The types of this node's namespace that have been in the directory at any time.
     ever_listed: Mutex<HashSet<TypeKey>>,
 }
 
@@ -129,18 +130,32 @@ impl HostCatalog {
         self.directory.send_if_modified(|current| {
             let changed = **current != directory;
             if changed {
-                let configured = directory
-                    .types
-                    .iter()
-                    .map(|(key, hosted)| (key.clone(), hosted.config));
-                self.last_configs.lock().extend(configured);
-                self.ever_listed
-                    .lock()
-                    .extend(directory.types.keys().cloned());
+                self.remember_types(&directory);
                 *current = Arc::new(directory);
             }
             changed
         });
+    }
+
+    /// Records the types of a directory for the time after their hosts have left. A host may
+    /// announce ever other types, so the records have a limit.
+    fn remember_types(&self, directory: &HostDirectory) {
+        let mut last_configs = self.last_configs.lock();
+        if last_configs.len() > MAX_TYPES {
+            last_configs.clear();
+        }
+        let configured = directory.types.iter();
+        last_configs.extend(configured.map(|(key, hosted)| (key.clone(), hosted.config)));
+        drop(last_configs);
+
+        let mut ever_listed = self.ever_listed.lock();
+        let own_types = directory
+            .types
+            .keys()
+            .filter(|(namespace, _)| *namespace == self.namespace);
+        if ever_listed.len() < MAX_TYPES {
+            ever_listed.extend(own_types.cloned());
+        }
     }
 
     /// Replaces the view. If an app has joined, wakes the tasks that watch the directory, because
@@ -206,12 +221,12 @@ impl HostCatalog {
         self.directory.borrow().type_hosts(actor).is_some()
     }
 
-    /// Whether an app of another node has hosted the actor's type at any time since this node has
-    /// started.
+    /// Whether an app of another node may have hosted the actor's type at any time since this node
+    /// has started. The actor must be of this node's namespace.
     pub fn was_hosted_elsewhere(&self, actor: &ActorKey) -> bool {
-        self.ever_listed
-            .lock()
-            .contains(&(actor.namespace.clone(), actor.actor_type.clone()))
+        let ever_listed = self.ever_listed.lock();
+        let is_incomplete = ever_listed.len() >= MAX_TYPES;
+        is_incomplete || ever_listed.contains(&(actor.namespace.clone(), actor.actor_type.clone()))
     }
 
     /// Whether a host of the actor's type stops gracefully, or has just done so: it may restart.

@@ -7,6 +7,9 @@
 //!
 //! A host gets its leases by pinging the owner within a numbered *session*. A *seal* tells a host
 //! of a new epoch, so that it refuses older tokens.
+//!
+//! An enrolled gateway gets no request about an actor that it may not host, and its reports about
+//! such actors are ignored.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Debug;
@@ -21,6 +24,7 @@ use callboard_base::clock;
 use callboard_cluster_core::view::ClusterView;
 use callboard_dapr::actor_config::ActorTypeConfig;
 use callboard_network::node_client::{LinkError, MAX_BODY, NodeClient};
+use callboard_network::peer::{FieldLimitedBodies, Kind};
 use callboard_proto::{Any, calls as wire};
 use callboard_raft::MetaHandle;
 use callboard_types::{ActorKey, ClusterId, FencingToken, NodeId};
@@ -35,7 +39,7 @@ use crate::host::{ActorHost, OngoingTurns, TurnDispatch};
 use crate::protocol::handover::EpochSeal;
 pub use crate::protocol::handover::TypeKey;
 use crate::protocol::host_error::Error as HostError;
-use crate::protocol::{convert, failure};
+use crate::protocol::{convert, failure, gateway_rights};
 
 /// How long to wait for a host that ends an activation: longer than it waits for the app's response
 /// to the `DELETE`.
@@ -165,6 +169,15 @@ impl HostClient {
         tokio::time::timeout(FIRST_PING_TIMEOUT, pinged).await.ok()
     }
 
+    /// Whether the node may get requests about the actor. Hosts are chosen by their namespace
+    /// already; this check also holds if a node's id has come back with another identity.
+    fn may_host(&self, host: NodeId, actor: &ActorKey) -> bool {
+        let state = self.inner.meta.state();
+        state
+            .gateway(host)
+            .is_none_or(|gateway| gateway_rights::may_host(gateway, actor))
+    }
+
     /// Runs one request of a turn at a host on another node. That host checks its own lease.
     pub(crate) async fn dispatch(
         &self,
@@ -173,6 +186,11 @@ impl HostClient {
         turn: TurnDispatch,
         rows: Option<DispatchRows>,
     ) -> Result<Response<Bytes>, HostError> {
+        if !self.may_host(host, actor) {
+            let reason = "the actor's host is not a sidecar of its namespace";
+            return Err(HostError::App(AppError::NotSent(reason.to_owned())));
+        }
+
         // A host whose session is idle may not have pinged this node yet. The host then refuses the
         // request, and pings.
         let session = self.inner.sessions.lock().get(&host).copied().unwrap_or(0);
@@ -258,6 +276,11 @@ impl HostClient {
             return CloseOutcome::Closed;
         }
 
+        // The process that had the instance has ended, and another one has its node's id.
+        if !self.may_host(host, actor) {
+            return CloseOutcome::Closed;
+        }
+
         let message = wire::Deactivate {
             actor: Some(convert::encode_actor(actor)),
             token: Some(convert::encode_token(&token)),
@@ -308,16 +331,28 @@ impl HostClient {
             return Some(self.local().seal(seal));
         }
 
-        let report = self
-            .inner
-            .node_client
-            .request(host, &convert::encode_seal(seal), SEAL_TIMEOUT)
-            .await
-            .ok()?;
+        // Read the identity first: a gateway that is removed meanwhile must not pass for a full
+        // member.
+        let gateway = self.inner.meta.state().nodes.get(&host)?.gateway.clone();
+        let request = convert::encode_seal(seal).encode_to_vec().into();
+        let response = self.links().send(host, Kind::Seal, request, SEAL_TIMEOUT);
+        let response = response.await.ok()?;
+
+        // The report of a full member may list millions of activations.
+        if gateway.is_some() {
+            FieldLimitedBodies::check::<wire::SealReport>(&response).ok()?;
+        }
+        let report = wire::SealReport::decode(response).ok()?;
         if report.session != 0 {
             self.record_session(host, report.session);
         }
-        convert::decode_seal_report(self.inner.cluster, report, clock::monotonic()).ok()
+
+        let mut report =
+            convert::decode_seal_report(self.inner.cluster, report, clock::monotonic()).ok()?;
+        if let Some(gateway) = &gateway {
+            gateway_rights::retain_hosted(gateway, &mut report);
+        }
+        Some(report)
     }
 
     /// Gives activations new tokens of this owner's epoch. Returns false if the host does not
@@ -337,7 +372,10 @@ impl HostClient {
         let Some(session) = self.session(host).await else {
             return false;
         };
-        let tokens = renewals.iter().map(|(actor, renewal)| wire::NewToken {
+        let hosted = renewals
+            .iter()
+            .filter(|(actor, _)| self.may_host(host, actor));
+        let tokens = hosted.map(|(actor, renewal)| wire::NewToken {
             actor: Some(convert::encode_actor(actor)),
             from: Some(convert::encode_token(&renewal.from)),
             to: Some(convert::encode_token(&renewal.to)),
@@ -365,6 +403,9 @@ impl HostClient {
     ) {
         if self.catalog().is_local(host) {
             return self.local().remover().settle(actor, limit, ongoing).await;
+        }
+        if !self.may_host(host, actor) {
+            return;
         }
 
         retry_within(limit, |remaining| async move {

@@ -346,6 +346,19 @@ async fn await_commit(
     Ok(ActorResponse::Done)
 }
 
+/// Moves the time of a write back to `wall` if it is ahead, however little. The clock of the log
+/// follows that time, so a sender could otherwise make the values and locks of all namespaces in
+/// the partition expire early.
+pub(crate) fn cap_write_time(actor: &ActorKey, request: &mut ActorRequest, wall: Timestamp) {
+    if let ActorRequest::Commit { ops, now, .. } | ActorRequest::LastSave { ops, now } = request
+        && *now > wall
+    {
+        let write = unauthored_write(std::mem::take(ops), *now);
+        *ops = correct_times(actor, write, wall, Duration::ZERO).ops;
+        *now = wall;
+    }
+}
+
 /// Replaces the times of a write if the clock of the node where it came in is off by more than
 /// `max_offset`. They are then relative to the owner's clock, which is checked: a node whose clock
 /// is off owns nothing. A wrong time in the log would make keys expire too early or too late.
@@ -502,6 +515,31 @@ mod tests {
                 ActorOp::PutReminder { due, .. },
             ] => (write.now, *expires_at, *due),
             other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_capped_write_never_sets_the_clock_of_the_log_ahead() {
+        let wall = Timestamp::from_secs(1_700_000_000);
+        let write = |now: Timestamp| {
+            let ops = vec![ActorOp::Upsert {
+                key: "k".into(),
+                value: "v".into(),
+                expires_at: Some(now.saturating_add(SECOND)),
+            }];
+            (ops, now)
+        };
+        let behind = Timestamp(wall.0 - 1);
+
+        for (sent, expected) in [(Timestamp(wall.0 + 1), wall), (behind, behind)] {
+            let (ops, now) = write(sent);
+            let mut request = ActorRequest::LastSave { ops, now };
+            cap_write_time(&ActorKey::new("dev", "Cat", "a"), &mut request, wall);
+
+            let ActorRequest::LastSave { ops, now } = request else {
+                panic!("{request:?}");
+            };
+            assert_eq!((ops, now), write(expected));
         }
     }
 

@@ -18,7 +18,7 @@ use callboard_base::clock::{self, OwnClock};
 use callboard_machine::partition::{ActorOp, CommandRejection, HoldScope, PartitionEffect};
 use callboard_network::peer::{BodyCodec, PeerRequest};
 use callboard_raft::{OwnerLease, PartitionReader};
-use callboard_types::{ActorKey, Epoch, HashRange, PartitionId, Timestamp};
+use callboard_types::{ActorKey, Epoch, GatewayIdentity, HashRange, PartitionId, Timestamp};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::RwLock;
@@ -72,7 +72,7 @@ pub trait EpochService: Send + Sync {
 }
 
 type EncodedReply = BoxFuture<'static, Result<Bytes, Error>>;
-type EpochCallHandler = Arc<dyn Fn(Bytes) -> EncodedReply + Send + Sync>;
+type EpochCallHandler = Arc<dyn Fn(&ServiceRequest) -> EncodedReply + Send + Sync>;
 
 /// The calls that the services of one epoch serve.
 #[derive(Default)]
@@ -81,8 +81,11 @@ pub struct EpochCalls(BTreeMap<&'static str, EpochCallHandler>);
 impl EpochCalls {
     /// Registers `handle` for requests of type `R`. It is called with a clone of `state`.
     ///
-    /// Its future is always dropped if the caller leaves. After [`Error::NotServing`] the router
-    /// tries again, so that error must mean that nothing has happened.
+    /// A request that [`PeerRequest::SENDERS`] does not allow fails with [`Error::Forbidden`], and
+    /// never reaches `handle`.
+    ///
+    /// The handler's future is always dropped if the caller leaves. After [`Error::NotServing`] the
+    /// router tries again, so that error must mean that nothing has happened.
     ///
     /// # Panics
     ///
@@ -97,7 +100,7 @@ impl EpochCalls {
         L: 'static,
         W: Future<Output = Result<R::Response, Error>> + Send + 'static,
     {
-        self.serve_sized(state, move |state: S, request: R, _: usize| {
+        self.register(state, move |state: S, request: R, _: &ServiceRequest| {
             handle(state, request)
         });
     }
@@ -113,14 +116,45 @@ impl EpochCalls {
         L: 'static,
         W: Future<Output = Result<R::Response, Error>> + Send + 'static,
     {
+        self.register(state, move |state: S, request: R, call: &ServiceRequest| {
+            handle(state, request, call.body.len())
+        });
+    }
+
+    /// Registers a handler like [`Self::serve`], and also passes it the proven identity of the
+    /// sender if that is an enrolled gateway. `None` stands for a full member.
+    pub fn serve_from<S, R, L, W>(
+        &mut self,
+        state: &S,
+        handle: impl Fn(S, Option<Arc<GatewayIdentity>>, R) -> W + Copy + Send + Sync + 'static,
+    ) where
+        S: Clone + Send + Sync + 'static,
+        R: PeerRequest<L, Refusal = Error>,
+        L: 'static,
+        W: Future<Output = Result<R::Response, Error>> + Send + 'static,
+    {
+        self.register(state, move |state: S, request: R, call: &ServiceRequest| {
+            let gateway = call.sender.as_ref().and_then(|peer| peer.gateway.clone());
+            handle(state, gateway, request)
+        });
+    }
+
+    fn register<S, R, L, W>(
+        &mut self,
+        state: &S,
+        handle: impl Fn(S, R, &ServiceRequest) -> W + Send + Sync + 'static,
+    ) where
+        S: Clone + Send + Sync + 'static,
+        R: PeerRequest<L, Refusal = Error>,
+        L: 'static,
+        W: Future<Output = Result<R::Response, Error>> + Send + 'static,
+    {
         let state = state.clone();
-        let handler = move |body: Bytes| -> EncodedReply {
-            let state = state.clone();
+        let handler = move |call: &ServiceRequest| -> EncodedReply {
+            let work =
+                decode_if_allowed::<R, L>(call).map(|request| handle(state.clone(), request, call));
             Box::pin(async move {
-                let size = body.len();
-                let request = <R::Codec as BodyCodec<R>>::decode(body)
-                    .map_err(|_| Error::Unknown("the owner does not know the request".into()))?;
-                let response = handle(state, request, size).await?;
+                let response = work?.await?;
                 Ok(<R::Codec as BodyCodec<R::Response>>::encode(&response))
             })
         };
@@ -129,6 +163,25 @@ impl EpochCalls {
         let former = self.0.insert(name, Arc::new(handler));
         assert!(former.is_none(), "two calls have the name {name}");
     }
+}
+
+/// Decodes a request, unless [`PeerRequest::SENDERS`] forbids it to its sender.
+fn decode_if_allowed<R: PeerRequest<L>, L>(call: &ServiceRequest) -> Result<R, Error> {
+    let sender = call.sender.as_deref();
+    if let Some(peer) = sender
+        && !R::SENDERS.allows_some(peer.gateway.as_deref())
+    {
+        return Err(Error::forbidden(peer, R::ID.name()));
+    }
+
+    let request = <R::Codec as BodyCodec<R>>::decode(call.body.clone())
+        .map_err(|_| Error::Unknown("the owner does not know the request".into()))?;
+    if let Some(peer) = sender
+        && !R::SENDERS.allows(&request, peer.gateway.as_deref())
+    {
+        return Err(Error::forbidden(peer, R::ID.name()));
+    }
+    Ok(request)
 }
 
 /// A due reminder of a service.
@@ -419,7 +472,7 @@ impl EpochServices {
     pub async fn handle_request(&self, request: &ServiceRequest) -> Result<Bytes, Error> {
         let handler = self.calls.read().0.get(&*request.service).cloned();
         let handler = handler.ok_or(Error::NotServing(self.epoch.partition()))?;
-        handler(request.body.clone()).await
+        handler(request).await
     }
 
     /// Drops the services, because the epoch has ended.

@@ -9,7 +9,11 @@ use callboard_actors_core::due::ReminderId;
 use callboard_base::clock;
 use callboard_cluster_core::placement::DrainCause;
 use callboard_machine::partition::{ActorOp, PartitionEffect};
-use callboard_types::{ActorKey, HashRange, PartitionId, companion_storage_key};
+use callboard_network::peer::PeerId;
+use callboard_types::{
+    ActorKey, GatewayIdentity, GatewayRole, HashRange, NodeId, PartitionId, ProofId,
+    companion_storage_key,
+};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -65,9 +69,19 @@ impl EpochService for MirrorService {
 #[derive(serde::Serialize, serde::Deserialize)]
 struct MirroredText(String);
 
-callboard_network::declare_calls! { "mirror": MirroredText => String, Error; }
+callboard_network::declare_calls! {
+    "mirror" from GatewaysIf(names_own_namespace): MirroredText => String, Error;
+}
+
+fn names_own_namespace(MirroredText(text): &MirroredText, sender: &GatewayIdentity) -> bool {
+    sender.is_in(text)
+}
 
 async fn ask(stage: &Stage) -> Result<Bytes, Error> {
+    ask_as(stage, None).await
+}
+
+async fn ask_as(stage: &Stage, sender: Option<PeerId>) -> Result<Bytes, Error> {
     let (service, range) = (
         "mirror".into(),
         HashRange {
@@ -80,6 +94,7 @@ async fn ask(stage: &Stage) -> Result<Bytes, Error> {
         range,
         body: r#""ping""#.into(),
         is_idempotent: true,
+        sender: sender.map(Arc::new),
     };
     let request = ActorRequest::Service(Box::new(request));
     Bytes::try_from(with_timeout(stage.owner.requests.handle(&cat("any"), &request)).await?)
@@ -108,6 +123,34 @@ async fn added(stage: &Stage) -> (Arc<MirrorService>, OwnedEpoch) {
         epoch = adding => epoch,
     };
     (service, epoch)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_service_gets_only_the_requests_that_its_declaration_allows_their_senders() {
+    let stage = Stage::open().await;
+    let _service = added(&stage).await;
+    let peer = |namespace: Option<&str>| PeerId {
+        node: NodeId(7),
+        name: String::new(),
+        cluster: None,
+        recovery_generation: 0,
+        app: None,
+        gateway: namespace.map(|namespace| {
+            Arc::new(GatewayIdentity {
+                role: GatewayRole::Sidecar,
+                namespace: namespace.to_owned(),
+                app_id: "blog".to_owned(),
+                proof: ProofId(1),
+            })
+        }),
+    };
+
+    for allowed in [None, Some("ping")] {
+        assert!(ask_as(&stage, Some(peer(allowed))).await.is_ok());
+    }
+    let refused = ask_as(&stage, Some(peer(Some("dev")))).await;
+    assert!(matches!(refused, Err(Error::Forbidden(_))), "{refused:?}");
+    stage.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -448,6 +448,7 @@ async fn bootstrap_groups(memory: &MemoryDisk) -> Groups {
         protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
+        gateway: None,
     };
 
     let groups = Groups::open(

@@ -372,6 +372,7 @@ fn report(node: NodeId, presence: NodePresence) -> Arc<NodeReport> {
         disk_slow: false,
         data_corrupt: false,
         has_problems: false,
+        enrolled: None,
         missed_firings: "".into(),
         subscriptions: 0,
         app_id: "".into(),

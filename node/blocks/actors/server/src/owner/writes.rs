@@ -557,6 +557,7 @@ fn to_write_outcome(result: &Result<(), Error>) -> WriteOutcome {
             | Error::TopicBudgetFull(_)
             | Error::TooManyReminders(_)
             | Error::DiskFull
+            | Error::Forbidden(_)
             | Error::Storage(_),
         ) => WriteOutcome::Unknown,
     }

@@ -82,6 +82,7 @@ pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
         Error::TopicBudgetFull(topic) => with_text(Code::TopicBudgetFull, topic),
         Error::TooManyReminders(limit) => with_number(Code::TooManyReminders, *limit as u64),
         Error::DiskFull => plain(Code::DiskFull),
+        Error::Forbidden(text) => with_text(Code::Forbidden, text),
         Error::Storage(text) => with_text(Code::Storage, text),
     };
 
@@ -157,6 +158,7 @@ pub fn decode(error: ActorError) -> (Error, Option<NodeId>) {
         }
         Code::TooLarge => Error::TooLarge(text),
         Code::DiskFull => Error::DiskFull,
+        Code::Forbidden => Error::Forbidden(text),
         Code::Storage => Error::Storage(text),
         // `NotActive` and `Lapsed` are errors of a host. An owner does not send them.
         Code::OutcomeUnknown | Code::Unspecified | Code::NotActive | Code::Lapsed => {
@@ -233,6 +235,7 @@ pub fn decode_host_error(error: ActorError) -> HostError {
         | Code::TooManyGroups
         | Code::TooLarge
         | Code::DiskFull
+        | Code::Forbidden
         | Code::Storage => HostError::App(AppError::Lost(error.text)),
     }
 }

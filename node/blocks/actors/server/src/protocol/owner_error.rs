@@ -2,13 +2,14 @@
 //! another node.
 
 use std::borrow::Cow;
-use std::fmt::Debug;
+use std::fmt::{Debug, Display};
 use std::time::Duration;
 
 use callboard_actors_core::mailbox::TurnRefusal;
 use callboard_app::{CallbackRefusal, Error as AppError};
 use callboard_machine::limits::LimitExceeded;
 use callboard_machine::partition::CommandRejection;
+use callboard_network::peer::PeerId;
 use callboard_raft::NotOwner;
 use callboard_types::{ErrorClass, PartitionId};
 
@@ -86,12 +87,21 @@ pub enum Error {
     /// The disks that store the actor are nearly full. Nothing was written.
     #[error("the disks that store this actor are nearly full: only what is deleted can be written")]
     DiskFull,
+    /// The sender is an enrolled gateway that may not send this request. Nothing happened.
+    #[error("{0}")]
+    Forbidden(String),
     /// The owner's replica cannot read its rows.
     #[error("read the store: {0}")]
     Storage(String),
 }
 
 impl Error {
+    /// Writes to the audit log that the enrolled gateway `sender` may not send `what`, and returns
+    /// the error for it.
+    pub fn forbidden(sender: &PeerId, what: impl Display) -> Self {
+        Self::Forbidden(sender.refuse(&what.to_string()).text)
+    }
+
     /// Returns the error's class: what the caller may conclude, and whether it may retry.
     pub fn class(&self) -> ErrorClass {
         match self {
@@ -100,7 +110,7 @@ impl Error {
                 ErrorClass::Busy
             }
             Error::Quarantined | Error::Callback(CallbackRefusal::Unlisted) => ErrorClass::Busy,
-            Error::Callback(CallbackRefusal::Closed) => ErrorClass::Rejected,
+            Error::Callback(CallbackRefusal::Closed) | Error::Forbidden(_) => ErrorClass::Rejected,
             Error::Rejected(CommandRejection::Restoring) => ErrorClass::Busy,
             Error::Refused(refusal) => refusal.class(),
             Error::App(error) => error.class(),

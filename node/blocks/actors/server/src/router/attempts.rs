@@ -41,6 +41,7 @@ pub(super) fn classify_failure(error: &OwnerError, request: &ActorRequest) -> Ro
         | OwnerError::TooManyReminders(_)
         | OwnerError::TopicBudgetFull(_)
         | OwnerError::DiskFull
+        | OwnerError::Forbidden(_)
         | OwnerError::Storage(_) => RouteFailure::Final,
     }
 }

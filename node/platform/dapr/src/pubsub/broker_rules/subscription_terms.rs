@@ -12,7 +12,7 @@ use super::values::{RuleError, configured_rules};
 use crate::pubsub::broker_kind::BrokerKind;
 
 /// The maximum total size of all binding keys of a subscription. Each event is compared with them.
-const MAX_BINDINGS_BYTES: usize = 1_024;
+pub const MAX_BINDINGS_BYTES: usize = 1_024;
 const MQTT_FILTER: &str =
     "a filter such as a/+/b/# or $share/group/a: a wildcard is a whole level, and # is the last";
 const NATS_FILTER: &str = "a subject such as a.*.b.>, where > is the last level";

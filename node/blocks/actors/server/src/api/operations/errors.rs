@@ -113,7 +113,9 @@ pub fn common_error(error: &Error) -> Option<ApiError> {
             ApiCode::OutcomeUnknown
         }
         OwnerError::Rejected(CommandRejection::Key(refusal)) => idempotency::refusal_code(*refusal),
-        OwnerError::Callback(CallbackRefusal::Closed) => ApiCode::PermissionDenied,
+        OwnerError::Callback(CallbackRefusal::Closed) | OwnerError::Forbidden(_) => {
+            ApiCode::PermissionDenied
+        }
         OwnerError::TooLarge(_) => ApiCode::BadRequest,
         OwnerError::NoHost
         | OwnerError::Unwanted

@@ -248,6 +248,7 @@ pub fn decode_actor_request(
             body: call.body,
             // Only the node that has sent the request repeats it, so the flag is not used here.
             is_idempotent: false,
+            sender: None,
         })),
     };
     Ok((actor, request))
