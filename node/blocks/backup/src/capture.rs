@@ -509,9 +509,10 @@ fn decode_mark(mark: &wire::CutMark) -> (PartitionId, LeaderMark) {
 
 callboard_network::declare_calls! {
     for ClusterSource;
-    BackupCut: wire::CutStep => wire::CutMarks, PeerFailure, RunToCompletion;
-    BackupScan: wire::BackupScan => wire::BackupRows, PeerFailure, CancelWithCaller;
-    BackupChanges: wire::BackupChanges => wire::BackupCommands, PeerFailure, CancelWithCaller;
+    BackupCut from Members: wire::CutStep => wire::CutMarks, PeerFailure, RunToCompletion;
+    BackupScan from Members: wire::BackupScan => wire::BackupRows, PeerFailure, CancelWithCaller;
+    BackupChanges from Members: wire::BackupChanges => wire::BackupCommands, PeerFailure,
+        CancelWithCaller;
 }
 
 /// Adds the requests that the [`ClusterSource`] of any node sends to the replicas of this one.

@@ -11,7 +11,7 @@
 //!
 //! The election needs no log and no lease. If two nodes run the driver for a while, both write
 //! valid manifests, and the node with the higher id stops when it learns of the other. Nodes with
-//! different URLs elect separately.
+//! different URLs elect separately. Enrolled gateways take no part, and are never queried.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ pub struct BackupStatusQuery;
 
 callboard_network::declare_calls! {
     // The report, or `None` if the node makes no backups.
-    "backup": BackupStatusQuery => Option<BackupReport>;
+    "backup" from Members: BackupStatusQuery => Option<BackupReport>;
 }
 
 /// The backups to one URL, as one node knows them.
@@ -256,7 +256,7 @@ impl ContinuousBackup {
     async fn reach_others(&self, queries: &NodeQueryClient) {
         let url = self.0.store.url().to_string();
         loop {
-            let gathered = queries.query_all(&BackupStatusQuery).await;
+            let gathered = queries.query_members(&BackupStatusQuery).await;
             let has_driver = gathered
                 .responses
                 .values()
@@ -452,7 +452,7 @@ fn elect_driver(reports: &BTreeMap<NodeId, BackupReport>) -> Option<NodeId> {
 
 /// Collects the reports of all nodes that have `--backup-to` and respond within a second.
 pub async fn collect_reports(queries: &NodeQueryClient) -> BTreeMap<NodeId, BackupReport> {
-    let responses = queries.query_all(&BackupStatusQuery).await.responses;
+    let responses = queries.query_members(&BackupStatusQuery).await.responses;
     responses
         .into_iter()
         .filter_map(|(node, report)| Some((node, report?)))

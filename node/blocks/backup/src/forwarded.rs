@@ -1,5 +1,6 @@
 //! Finds the Components that nodes forward to a daprd. Their data is not in the cluster, so a
-//! backup names them as missing.
+//! backup names them as missing. Enrolled gateways are not queried: they must have no influence on
+//! a manifest, nor delay a cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +18,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ForwardedQuery;
 
-callboard_network::declare_calls! { "forwarded": ForwardedQuery => Vec<String>; }
+callboard_network::declare_calls! { "forwarded" from Members: ForwardedQuery => Vec<String>; }
 
 /// The responses, by node and start number. Flags change only with a restart, so the frequent cuts
 /// of a continuous backup query each node once.
@@ -25,7 +26,7 @@ callboard_network::declare_calls! { "forwarded": ForwardedQuery => Vec<String>; 
 pub(crate) struct ForwardedNames(Mutex<BTreeMap<(NodeId, u64), Vec<String>>>);
 
 impl ForwardedNames {
-    /// Returns the names of all running nodes that have responded.
+    /// Returns the names of all running full members that have responded.
     pub async fn gather(
         &self,
         links: &(dyn NodeClient + 'static),
@@ -33,7 +34,7 @@ impl ForwardedNames {
     ) -> BTreeSet<String> {
         let starts: Vec<_> = view
             .nodes()
-            .filter(|report| report.presence != NodePresence::Down)
+            .filter(|report| report.presence != NodePresence::Down && report.enrolled.is_none())
             .map(|report| (report.node, report.node_start))
             .collect();
         let queries = starts.into_iter().map(|start @ (node, _)| async move {

@@ -61,6 +61,8 @@
 //!   (`{history,inventory}.rs`).
 //! - A corrupt or forged backup gives no row; one without a key has no secrets
 //!   (`{manifest,object}.rs`; `capture/records.rs`).
+//! - An enrolled gateway may send none of this crate's calls, and gets none
+//!   (`{capture,continuous_backup,forwarded}.rs`).
 
 // The future of the backup task nests election, driver, writer and store.
 #![recursion_limit = "256"]

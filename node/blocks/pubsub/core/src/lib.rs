@@ -21,6 +21,8 @@
 //!
 //! - An event is acknowledged only after its outcome, and overtakes no earlier one of its key or
 //!   actor (`shard/window.rs`).
+//! - A node subscribes only in the name of its own app, so it gets no event of another namespace
+//!   (`shard/directory.rs`, `valid_offers`).
 
 pub mod dead_letter;
 pub mod delivery;

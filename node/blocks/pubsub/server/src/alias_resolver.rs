@@ -5,9 +5,9 @@
 //! one by using another name. Here a *file* is a component as its YAML file defines it.
 //!
 //! A node records its components in the alias table of its namespace, and caches the result. Before
-//! it uses a name that has aliases, it invalidates the caches of all nodes. Those neither publish
-//! nor deliver until they have read the table again. A node that misses the notice reads the table
-//! after [`REFRESH_INTERVAL`].
+//! it uses a name that has aliases, it invalidates the caches of the namespace's nodes.
+//! Those neither publish nor deliver until they have read the table again. A node that misses the
+//! notice reads the table after [`REFRESH_INTERVAL`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_network::peer::PeerHandlers;
 use callboard_network::queries::NodeQueryClient;
 use callboard_resources::LiveResources;
-use callboard_types::PartitionId;
+use callboard_types::{GatewayIdentity, GatewayRole, PartitionId};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -47,7 +47,17 @@ enum AliasNotice {
     Restored,
 }
 
-callboard_network::declare_calls! { "pubsub-aliases": AliasNotice => (); }
+callboard_network::declare_calls! {
+    "pubsub-aliases" from GatewaysIf(may_send_notice): AliasNotice => ();
+}
+
+/// Whether an enrolled gateway may send this notice: a sidecar, about its own namespace.
+fn may_send_notice(notice: &AliasNotice, sender: &GatewayIdentity) -> bool {
+    match notice {
+        AliasNotice::Changed(namespace) => !sender.is_ingress() && sender.is_in(namespace),
+        AliasNotice::Restored => false,
+    }
+}
 
 /// A node's cache of its alias table. It exists before the [`AliasResolver`], because other nodes
 /// invalidate it.
@@ -147,6 +157,11 @@ impl AliasResolver {
             cache,
             declared: Mutex::default(),
         });
+
+        // An enrolled ingress has no access to pub/sub.
+        if config.enrolled_role() == Some(GatewayRole::Ingress) {
+            return resolver;
+        }
 
         let follower = resolver.clone();
         let stop = tasks.stop_token();
@@ -343,7 +358,7 @@ impl AliasResolver {
         outcome
     }
 
-    /// Records the components in the table, and notifies all nodes if any of them has aliases.
+    /// Records the components in the table, and notifies the namespace if any of them has aliases.
     async fn declare(&self, files: &[Arc<PubsubComponent>]) -> Result<(), Error> {
         let table = self
             .broker
@@ -357,8 +372,9 @@ impl AliasResolver {
             .iter()
             .any(|file| !table.aliases(&file.name).is_empty());
         if has_aliases {
+            let notice = AliasNotice::Changed(self.namespace.clone());
             self.queries
-                .query_all(&AliasNotice::Changed(self.namespace.clone()))
+                .query_namespace(&self.namespace, &notice)
                 .boxed()
                 .await;
         }
@@ -385,5 +401,33 @@ fn log_aliases(table: &AliasTable, component: &PubsubComponent) {
             "pub/sub {name} names the same broker as {other}, but they share no topics, because \
              they were in use before. Give publishers and subscribers the same name"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_types::ProofId;
+
+    use super::*;
+
+    fn blog(role: GatewayRole) -> GatewayIdentity {
+        GatewayIdentity {
+            role,
+            namespace: "dev".to_owned(),
+            app_id: "blog".to_owned(),
+            proof: ProofId(1),
+        }
+    }
+
+    #[test]
+    fn a_sidecar_invalidates_only_the_caches_of_its_namespace() {
+        let sidecar = blog(GatewayRole::Sidecar);
+        let own = AliasNotice::Changed("dev".to_owned());
+        let foreign = AliasNotice::Changed("prod".to_owned());
+
+        assert!(may_send_notice(&own, &sidecar));
+        assert!(!may_send_notice(&foreign, &sidecar));
+        assert!(!may_send_notice(&AliasNotice::Restored, &sidecar));
+        assert!(!may_send_notice(&own, &blog(GatewayRole::Ingress)));
     }
 }

@@ -32,6 +32,7 @@ mod dead_letters;
 mod delayed;
 mod delivery;
 mod ephemeral;
+mod group_scan;
 mod handle;
 mod keyed;
 mod operators;

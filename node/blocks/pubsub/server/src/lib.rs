@@ -68,6 +68,13 @@
 //!
 //! A **seek** moves a group's cursor and gives the group a new generation, and the log ignores
 //! outcomes of the old one (`raft/machine/src/partition/topic_draft/seek.rs`).
+//!
+//! # Enrolled gateways
+//!
+//! Topics, groups, aliases and dead letters all belong to one namespace. Beside its commits, a
+//! sidecar may list the topics of its namespace (`broker/operators/protocol.rs`), and announce a
+//! change of that namespace's aliases (`alias_resolver.rs`). Its offers count only for its own app
+//! (`subscriber_sync.rs`), and it learns those of no other node. An ingress may do none of this.
 
 // The future of a publish nests router, owner and log, which is deeper than the default allows.
 #![recursion_limit = "256"]

@@ -109,6 +109,7 @@ impl<'a> StartingPubsub<'a> {
         self.subscriber.get_or_init(|| subscriber.clone());
         let sync = SubscriberSync {
             node: self.context.node,
+            is_enrolled: config.enrolled_role().is_some(),
             gossip: gossip.clone(),
             queries: queries.clone(),
             broker: self.broker.clone(),

@@ -48,7 +48,7 @@ use callboard_proto::dapr::runtime::{
     SubscribeTopicEventsRequestProcessedAlpha1, TopicEventRequest,
 };
 use callboard_pubsub_core::dead_letter;
-use callboard_pubsub_core::shard::directory::SubscriberOffer;
+use callboard_pubsub_core::shard::directory::{MAX_SUBSCRIPTIONS, SubscriberOffer};
 use callboard_pubsub_core::shard::outcome::{DeliveryOutcome, DeliveryRequest};
 use callboard_resources::{FORWARDED_ACTOR_ADVICE, LiveResources};
 use callboard_types::covers;
@@ -69,7 +69,7 @@ pub use metrics::DeliveryCounts;
 use parts::SubscriberParts;
 use running::{DeliveryClaim, RunningDeliveries};
 use streams::{StreamEnds, TopicStream};
-use table::{MAX_SUBSCRIPTIONS, ServedSubscription, SubscriptionTable, refusal};
+use table::{ServedSubscription, SubscriptionTable, refusal};
 
 /// The most payload bytes that are parsed and routed without first yielding to other calls.
 const MAX_INLINE_BYTES: usize = 16 << 10;

@@ -3,8 +3,8 @@
 //! A node first registers each consumer group in the log, so that events are kept for it. Then it
 //! publishes an *offer*, which tells the owners of the topic's shards how to deliver to this node.
 //! Gossip carries only a digest of the offers, because they may be large. All other nodes then
-//! fetch them, even gateways: a node may get partitions later. Without subscriptions, no timer runs
-//! here.
+//! fetch them, even gateways: a node may get partitions later. Only an enrolled gateway never does,
+//! so it fetches none. Without subscriptions, no timer runs here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,9 +18,9 @@ use callboard_network::gossip::GossipHandle;
 use callboard_network::peer::PeerHandlers;
 use callboard_network::queries::NodeQueryClient;
 use callboard_pubsub_core::registration::GroupSettings;
-use callboard_pubsub_core::shard::directory::{SubscriberDirectory, SubscriberOffer};
+use callboard_pubsub_core::shard::directory::{SubscriberDirectory, SubscriberOffer, valid_offers};
 use callboard_pubsub_core::shard::retention::MIN_WATCH_TIME;
-use callboard_types::{NodeId, TopicKey};
+use callboard_types::{GatewayRole, NodeId, TopicKey};
 use callboard_util::Instant;
 use futures_util::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,9 @@ const MAX_CONCURRENT_REGISTRATIONS: usize = 32;
 #[derive(Debug, Serialize, Deserialize)]
 struct OffersQuery;
 
-callboard_network::declare_calls! { "subscriber-offers": OffersQuery => Vec<SubscriberOffer>; }
+callboard_network::declare_calls! {
+    "subscriber-offers" from Members: OffersQuery => Vec<SubscriberOffer>;
+}
 
 /// The offers of this node whose groups are registered.
 pub type PublishedOffers = watch::Sender<Vec<SubscriberOffer>>;
@@ -60,6 +62,8 @@ pub fn serve_peers(handlers: PeerHandlers, published: &PublishedOffers) -> PeerH
 pub struct SubscriberSync {
     /// This node.
     pub node: NodeId,
+    /// Whether this node is an enrolled gateway.
+    pub is_enrolled: bool,
     /// Carries the digest of each node's offers.
     pub gossip: GossipHandle,
     /// Queries other nodes for their offers.
@@ -85,7 +89,7 @@ impl SubscriberSync {
                 biased;
                 () = stop.cancelled() => {}
                 () = self.announce() => {}
-                () = self.sync_directory() => {}
+                () = self.sync_directory(), if !self.is_enrolled => {}
             }
         });
     }
@@ -249,24 +253,26 @@ impl SubscriberSync {
         let this_node = self.node;
         let mut view = self.gossip.view();
         let mut local_offers = self.published.subscribe();
-        let mut remote_offers = DigestCache::default();
+        let mut remote_offers = DigestCache::<Vec<SubscriberOffer>>::default();
         let mut has_changed = true;
 
         loop {
-            let digests: BTreeMap<NodeId, u64> = view
-                .borrow_and_update()
+            let current_view = view.borrow_and_update().clone();
+            let digests: BTreeMap<NodeId, u64> = current_view
                 .nodes()
                 .filter(|report| {
                     report.node != this_node
                         && report.presence == NodePresence::Up
                         && report.subscriptions != 0
+                        && report.enrolled_role() != Some(GatewayRole::Ingress)
                 })
                 .map(|report| (report.node, report.subscriptions))
                 .collect();
-            self.broker.set_nodes(&view.borrow());
+            self.broker.set_nodes(&current_view);
 
             has_changed |= remote_offers.retain(|node| digests.contains_key(&node));
-            has_changed |= remote_offers.update(digests, |node| self.fetch_offers(node));
+            has_changed |=
+                remote_offers.update(&current_view, digests, |node| self.fetch_offers(node));
             if has_changed {
                 let mut all: Vec<_> = local_offers
                     .borrow_and_update()
@@ -274,7 +280,11 @@ impl SubscriberSync {
                     .map(|offer| (this_node, offer.clone()))
                     .collect();
                 for (node, offers) in remote_offers.iter() {
-                    all.extend(offers.iter().map(|offer| (node, offer.clone())));
+                    let Some(report) = current_view.node(node) else {
+                        continue;
+                    };
+                    let valid = valid_offers(offers, &report.namespace, &report.app_id);
+                    all.extend(valid.map(|offer| (node, offer.clone())));
                 }
                 self.broker.set_directory(SubscriberDirectory::new(all));
             }

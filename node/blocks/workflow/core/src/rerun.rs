@@ -167,6 +167,25 @@ pub fn first_received_event(execution: &Execution) -> Option<&str> {
     })
 }
 
+/// Whether these events could be the result of [`copy`] for an instance of `app`: it is no child,
+/// and `app` has scheduled all its tasks.
+pub fn is_own_history(events: &[HistoryEvent], app: &str) -> bool {
+    let is_child = events
+        .iter()
+        .filter_map(as_start)
+        .any(|start| start.parent_instance.is_some());
+    let has_own_tasks = events
+        .iter()
+        .filter(|event| role(event) == EventRole::Task)
+        .all(|task| {
+            task.router
+                .as_ref()
+                .is_some_and(|router| router.source_app_id == app)
+        });
+
+    !is_child && has_own_tasks
+}
+
 /// Returns the position of the task with this id.
 fn find_task(history: &[HistoryEvent], event_id: u32) -> Option<usize> {
     history

@@ -22,7 +22,7 @@ mod waiting;
 mod window;
 
 pub use concurrency::{ConcurrencyLedger, LimitClass, LimitScope, LimitTicket};
-pub use directory::{WorkerAddress, WorkerDirectory, WorkerOffer, WorkersVersion};
+pub use directory::{MAX_STREAMS, WorkerAddress, WorkerDirectory, WorkerOffer, WorkersVersion};
 pub use histories::WarmHistories;
 pub use identity::{
     ResponseKey, WorkDemand, WorkId, WorkKind, WorkerTraits, is_javascript, token_issuer,

@@ -11,9 +11,12 @@ use callboard_network::peer::PeerHandlers;
 use callboard_network::queries::NodeQueryClient;
 use callboard_policy::workflow::{ACCESS_DENIED, WorkflowOperation};
 use callboard_resources::LiveResources;
+use callboard_types::GatewayIdentity;
 use callboard_util::human::ellipsize;
 use callboard_workflow_core::keys::InstanceKey;
 use serde::{Deserialize, Serialize};
+
+use crate::senders::is_sidecar_in;
 
 /// How many characters of a name the log shows.
 const MAX_LOGGED_NAME_CHARS: usize = 200;
@@ -51,7 +54,16 @@ struct WorkflowAccessQuery {
     name: String,
 }
 
-callboard_network::declare_calls! { "workflow-access": WorkflowAccessQuery => Option<bool>; }
+callboard_network::declare_calls! {
+    "workflow-access" from GatewaysIf(may_query): WorkflowAccessQuery => Option<bool>;
+}
+
+/// Whether an enrolled gateway may send this query. A sidecar asks within its namespace, and for
+/// its own app. Only for the purge of a tree does it also ask for the apps of the parents.
+fn may_query(query: &WorkflowAccessQuery, sender: &GatewayIdentity) -> bool {
+    is_sidecar_in(sender, &query.namespace)
+        && (query.caller == sender.app_id || query.operation == WorkflowOperation::Purge)
+}
 
 impl WorkflowAccess {
     /// Creates a checker. The queried nodes must have called `register_handler`.
@@ -121,7 +133,7 @@ pub(crate) fn register_handler(
             .allows(&caller, operation, &name);
         if !is_allowed {
             tracing::warn!(
-                caller,
+                caller = ellipsize(&caller, MAX_LOGGED_NAME_CHARS),
                 ?operation,
                 workflow = ellipsize(&name, MAX_LOGGED_NAME_CHARS),
                 "{ACCESS_DENIED}"
@@ -129,4 +141,29 @@ pub(crate) fn register_handler(
         }
         Some(is_allowed)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::senders::tests::dev_blog;
+
+    #[test]
+    fn a_sidecar_asks_within_its_namespace_and_for_another_app_only_about_purges() {
+        let allows = |namespace: &str, caller: &str, operation| {
+            let query = WorkflowAccessQuery {
+                namespace: namespace.to_owned(),
+                app: "bank".to_owned(),
+                caller: caller.to_owned(),
+                operation,
+                name: "pay".to_owned(),
+            };
+            may_query(&query, &dev_blog())
+        };
+
+        assert!(allows("dev", "blog", WorkflowOperation::Get));
+        assert!(allows("dev", "shop", WorkflowOperation::Purge));
+        assert!(!allows("dev", "shop", WorkflowOperation::Get));
+        assert!(!allows("prod", "blog", WorkflowOperation::Purge));
+    }
 }

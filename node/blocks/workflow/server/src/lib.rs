@@ -20,7 +20,7 @@
 //! `protocol` has the requests to an owner, and `load` reads an instance there. `scan` reads the
 //! companions of a partition. `search` lists instances, and checks the `suspects` for corruption.
 //! `lanes` keeps a flood of work for one key from delaying others, and `lines` orders work by its
-//! age.
+//! age. `senders` has the checks of enrolled gateways that several calls share.
 //!
 //! # Terms
 //!
@@ -66,6 +66,8 @@
 //! - An app reaches only instances of its namespace, and only as their app's policy allows
 //!   (`api/operations/instance.rs`; `node/blocks/workflow/core/src/actions.rs`, `resolve_address`;
 //!   `access.rs`; `workers/intake.rs`).
+//! - An enrolled sidecar reaches only instances of its namespace, and gets only the work of its own
+//!   app (`protocol.rs`, `may_call`; `workers/offers.rs`). It is trusted to apply the policies.
 //! - No activity, message or response of a workflow leaves before its step is committed
 //!   (`owner/runner.rs`, `act`).
 //! - An instance is corrupt only if its rows say so, never because a scan stopped early after too
@@ -89,6 +91,7 @@ mod protocol;
 mod results;
 mod scan;
 pub mod search;
+mod senders;
 mod starting;
 mod suspects;
 mod telemetry;

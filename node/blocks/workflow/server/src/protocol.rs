@@ -1,13 +1,24 @@
 //! The requests of a node to the owner of a workflow instance, and their responses.
 
+mod decoded_size;
+
 use bytes::Bytes;
 use callboard_base::held::{BodyOrigin, HeldResponse};
-use callboard_network::peer::{BodyCodec, PeerCallId, PeerRequest, UndecodableBody};
+use callboard_network::peer::{
+    AllowedSenders, BodyCodec, PeerCallId, PeerRequest, UndecodableBody,
+};
 use callboard_proto::taskhub::WorkflowState;
+use callboard_types::GatewayIdentity;
+use callboard_workflow_core::keys::{InstanceKey, MAX_ID_BYTES};
 use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
-use callboard_workflow_core::requests::{AwaitedStatus, InstanceChange, Payloads, TaskResult};
+use callboard_workflow_core::requests::{
+    AwaitedStatus, InstanceChange, InstanceOperation, Payloads, TaskResult,
+};
+use callboard_workflow_core::rerun::is_own_history;
 use callboard_workflow_core::rows::InstanceRows;
 use prost::Message;
+
+use crate::senders::is_sidecar_in;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct InstanceCall {
@@ -91,12 +102,63 @@ impl From<InstanceRefusal> for InstanceReply {
 
 impl PeerRequest for InstanceCall {
     const ID: PeerCallId = PeerCallId::Name("workflows");
+    const SENDERS: AllowedSenders<Self> = AllowedSenders::GatewaysIf(may_call);
     type Response = InstanceReply;
     type Refusal = callboard_actors::owner::Error;
     type Codec = InstanceBodies;
 }
 
-/// The protobuf codec that counts a large reply against the node's memory for bodies.
+/// Whether an enrolled gateway may send this call. A sidecar reaches the instances of all apps of
+/// its namespace, and reports only the results of its own app.
+fn may_call(call: &InstanceCall, sender: &GatewayIdentity) -> bool {
+    let key = InstanceKey::new(&*call.namespace, &*call.app, &*call.id);
+    if !is_sidecar_in(sender, &key.namespace) || key.check().is_err() {
+        return false;
+    }
+
+    match &call.request {
+        Some(WorkflowOwnerRequest::State(_) | WorkflowOwnerRequest::Rows(())) => true,
+        Some(WorkflowOwnerRequest::Change(change)) => may_change(change, &key.app, sender),
+        Some(WorkflowOwnerRequest::Decline(declined)) => is_own_result(&declined.result, sender),
+        None => false,
+    }
+}
+
+/// Whether a sidecar may make this change to an instance of `app`. It acts as a client or as the
+/// node of a worker, never as an operator or as another instance.
+fn may_change(change: &InstanceChange, app: &str, sender: &GatewayIdentity) -> bool {
+    let sets_foreign_retention = change.retention.is_some() && app != sender.app_id;
+    if change.is_from_operator || change.termination.is_some() || sets_foreign_retention {
+        return false;
+    }
+
+    match &change.operation {
+        Some(InstanceOperation::Start(start)) => {
+            !start.is_from_workflow
+                && start.event.parent_instance.is_none()
+                && start.propagated.is_none()
+        }
+        Some(InstanceOperation::Rerun(rerun)) => is_own_history(&rerun.events, app),
+        Some(InstanceOperation::Finish(result)) => is_own_result(result, sender),
+        Some(InstanceOperation::RecordCopy(id)) => id.len() <= MAX_ID_BYTES,
+        Some(
+            InstanceOperation::Raise(_)
+            | InstanceOperation::Suspend(_)
+            | InstanceOperation::Resume(_)
+            | InstanceOperation::Terminate(_)
+            | InstanceOperation::Purge(_),
+        ) => true,
+        None => false,
+    }
+}
+
+/// Whether this is the result of an activity of the sender's app. Only an owner reports a child's.
+fn is_own_result(result: &TaskResult, sender: &GatewayIdentity) -> bool {
+    result.app == sender.app_id && result.child_id.is_none()
+}
+
+/// The protobuf codec that limits the memory of a decoded call, and counts a large reply against
+/// the node's memory for bodies.
 pub(crate) enum InstanceBodies {}
 
 impl BodyCodec<InstanceCall> for InstanceBodies {
@@ -106,6 +168,9 @@ impl BodyCodec<InstanceCall> for InstanceBodies {
 
     fn decode(body: Bytes) -> Result<InstanceCall, UndecodableBody> {
         // The owner refuses an empty call as invalid, so the sender does not retry it.
+        if !decoded_size::is_within_limit(&body) {
+            return Ok(InstanceCall::default());
+        }
         Ok(InstanceCall::decode(body).unwrap_or_default())
     }
 }
@@ -126,3 +191,6 @@ pub(crate) fn busy() -> InstanceReply {
         .because("the owner of the workflow has too many requests in memory")
         .into()
 }
+
+#[cfg(test)]
+mod tests;

@@ -13,7 +13,7 @@ use callboard_base::clock;
 use callboard_network::peer::{PeerFailure, PeerHandlers};
 use callboard_proto::calls::{RelayOutcome, RelayWorkResponse};
 use callboard_proto::taskhub::ActivityResponse;
-use callboard_types::ErrorClass;
+use callboard_types::{ErrorClass, GatewayIdentity};
 use callboard_workflow_core::events::truncate_causes;
 use callboard_workflow_core::refusal::InstanceRefusalKind;
 use callboard_workflow_core::requests::{InstanceChange, InstanceOperation, TaskResult};
@@ -24,6 +24,7 @@ use crate::error::Error;
 use crate::handle::Workflows;
 use crate::owner::WorkflowContext;
 use crate::protocol::DeclinedActivity;
+use crate::senders::is_sidecar_of;
 use crate::workers::{ActivityResult, RemoteItem, ResponseOrigin, TurnResponseHead, WorkKind};
 
 /// How long the node retries storing a result, because no SDK sends one twice. The Python SDK waits
@@ -33,7 +34,13 @@ const STORE_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 callboard_network::declare_calls! {
     for RelayReceiver;
-    WorkResponse: RelayWorkResponse => RelayOutcome, PeerFailure, RunToCompletion;
+    WorkResponse from GatewaysIf(may_relay):
+        RelayWorkResponse => RelayOutcome, PeerFailure, RunToCompletion;
+}
+
+/// Whether an enrolled gateway may relay this response: a sidecar, for a worker of its own app.
+fn may_relay(relayed: &RelayWorkResponse, sender: &GatewayIdentity) -> bool {
+    is_sidecar_of(sender, &relayed.namespace, &relayed.app)
 }
 
 /// Takes the responses that other nodes relay. It does so once the workflows have started.
@@ -238,5 +245,23 @@ async fn store(context: &WorkflowContext, result: ActivityResult) -> Result<(), 
             let change = InstanceChange::new(rand::random(), InstanceOperation::Finish(result));
             context.client.change(&key, change).await
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::senders::tests::assert_only_own_app;
+
+    #[test]
+    fn a_sidecar_relays_only_the_responses_of_its_app() {
+        assert_only_own_app(|namespace, app, sender| {
+            let relayed = RelayWorkResponse {
+                namespace,
+                app,
+                ..RelayWorkResponse::default()
+            };
+            may_relay(&relayed, sender)
+        });
     }
 }

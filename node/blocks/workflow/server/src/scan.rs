@@ -35,7 +35,7 @@ pub const MAX_PAGE: usize = 1_024;
 const DIRECT_READ_THRESHOLD: usize = 2_000;
 /// The number of keys read at a time, and of instances sampled for the start time of a problem.
 pub const SCAN_BATCH_SIZE: usize = 128;
-/// The maximum number of queues with stored entries that are served at one time.
+/// The maximum number of a namespace's queues with stored entries that are served at one time.
 pub const MAX_QUEUES: usize = 4_096;
 /// The number of queue entries that are counted at a time.
 const COUNT_BATCH_SIZE: usize = 1_024;
@@ -237,11 +237,10 @@ impl InstanceScan<'_> {
     /// Counts the entries of each queue. It reads only their keys, apart from the first ones.
     pub fn queues(&mut self) -> Result<QueueCensus, Error> {
         let mut census = QueueCensus::new();
+        let mut queue_counts = BTreeMap::<Arc<str>, usize>::new();
         let mut remaining = group_range(QUEUE_PREFIX);
 
-        while census.len() < MAX_QUEUES
-            && let Some(entry) = self.reader.state_row_actors(&remaining, 1)?.pop()
-        {
+        while let Some(entry) = self.reader.state_row_actors(&remaining, 1)?.pop() {
             remaining.start = entry.successor();
             let (Some(queue), Some(first)) = (
                 WorkQueueName::from_key(&entry),
@@ -260,6 +259,14 @@ impl InstanceScan<'_> {
                 oldest: first.since,
                 first_entry: entry,
             };
+
+            let namespace = &queue.app.namespace;
+            let queue_count = queue_counts.entry(namespace.clone()).or_default();
+            *queue_count += 1;
+            if *queue_count >= MAX_QUEUES {
+                // A NUL follows the namespace in each key, so this skips exactly its other queues.
+                remaining.start = group_range(&format!("{QUEUE_PREFIX}{namespace}\u{1}")).start;
+            }
             census.insert(queue, count);
         }
         Ok(census)

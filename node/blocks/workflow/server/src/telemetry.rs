@@ -53,7 +53,7 @@ struct TelemetryBatch {
     notes: Vec<ExecutionNote>,
 }
 
-callboard_network::declare_calls! { "workflow-notes": TelemetryBatch => bool; }
+callboard_network::declare_calls! { "workflow-notes" from Members: TelemetryBatch => bool; }
 
 impl InstanceTelemetry {
     /// Creates empty metrics with the buckets of `spec`. `app` is this node's app.

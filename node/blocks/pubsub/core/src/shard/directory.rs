@@ -1,14 +1,18 @@
 //! Tracks which nodes have a healthy subscriber of each consumer group.
 //!
 //! Each node announces its subscriptions as *offers*. They spread by gossip, so they are only
-//! hints: a node that no longer has the subscriber gives the events back.
+//! hints: a node that no longer has the subscriber gives the events back. A node may send any
+//! offer, so only those that pass [`valid_offers`] count.
 //!
 //! *Bindings* are routing-key filters, as in `RabbitMQ`, where a consumer group is a *queue*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use callboard_dapr::pubsub::broker_rules::{BindingKey, ROUTING_KEY};
+use callboard_dapr::pubsub::broker_rules::{BindingKey, MAX_BINDINGS_BYTES, ROUTING_KEY};
+use callboard_dapr::pubsub::expression::MAX_EXPRESSION_BYTES;
+use callboard_machine::partition::topic::TopicOp;
+use callboard_machine::partition::{ActorOp, check_op};
 use callboard_types::{NodeId, TopicKey, covers};
 use serde::{Deserialize, Serialize};
 
@@ -17,10 +21,14 @@ use crate::registration::GroupSettings;
 /// The maximum number of binding keys that a group keeps from its former instances. Each event is
 /// compared with them.
 const MAX_KEPT_BINDINGS: usize = 1_024;
+/// The maximum number of subscriptions from files and the app's list that a node serves. The same
+/// limit applies to streams.
+pub const MAX_SUBSCRIPTIONS: usize = 1_000;
 
 /// A node's announcement of one subscription whose app or stream accepts events.
+///
+/// Most fields are required in JSON. Otherwise each `{}` in a list would take hundreds of bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct SubscriberOffer {
     /// The namespace of the node's app.
     pub namespace: String,
@@ -43,10 +51,10 @@ pub struct SubscriberOffer {
     /// same key (`concurrency: 1`).
     pub is_ordered: bool,
     /// Whether one instance of the group gets all events (`singleActiveConsumer`).
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_single_active: bool,
     /// The routing keys that the group wants. Empty: all events.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub bindings: BTreeSet<BindingKey>,
     /// The expression for the id of the actor, if the events go to actors.
     pub actor_id: Option<String>,
@@ -107,6 +115,39 @@ impl SubscriberOffer {
             && self.actor_target() == other.actor_target()
             && (self.actor_id.is_none() || self.is_raw == other.is_raw)
     }
+
+    /// Whether the log accepts its names, and its expression and bindings have a size that a
+    /// subscription may have.
+    fn is_within_limits(&self) -> bool {
+        let join = ActorOp::Topic {
+            shard: TopicKey::new(&*self.namespace, &*self.pubsub, &*self.topic).shard(0),
+            op: TopicOp::join_at_oldest(self.group.clone()),
+        };
+        let binding_bytes: usize = self
+            .bindings
+            .iter()
+            .map(|(BindingKey::Exact(key) | BindingKey::Filter(key))| key.len())
+            .sum();
+        let expression_bytes = self.actor_id.as_ref().map_or(0, String::len);
+
+        check_op(&join).is_ok()
+            && binding_bytes <= MAX_BINDINGS_BYTES
+            && expression_bytes <= MAX_EXPRESSION_BYTES
+    }
+}
+
+/// Returns the `offers` that a node of this app may make: those in the name of that app, and within
+/// the limits of subscriptions. So a node gets no events of another namespace.
+pub fn valid_offers<'a>(
+    offers: &'a [SubscriberOffer],
+    namespace: &'a str,
+    app_id: &'a str,
+) -> impl Iterator<Item = &'a SubscriberOffer> {
+    offers
+        .iter()
+        .take(2 * MAX_SUBSCRIPTIONS)
+        .filter(move |offer| offer.namespace == namespace && offer.app_id == app_id)
+        .filter(|offer| offer.is_within_limits())
 }
 
 /// The instances of one group, by node.
@@ -334,5 +375,51 @@ mod tests {
             );
             before = directory;
         }
+    }
+
+    fn offer_of(namespace: &str, app_id: &str) -> SubscriberOffer {
+        SubscriberOffer {
+            namespace: namespace.to_owned(),
+            app_id: app_id.to_owned(),
+            topic: "*".to_owned(),
+            ..SubscriberOffer::default()
+        }
+    }
+
+    #[test]
+    fn a_node_makes_offers_only_for_its_own_app() {
+        let offers = [
+            offer_of("prod", "blog"),
+            offer_of("dev", "blog"),
+            offer_of("dev", "shop"),
+        ];
+        let valid: Vec<_> = valid_offers(&offers, "dev", "blog").collect();
+        assert_eq!(valid, [&offers[1]]);
+    }
+
+    #[test]
+    fn offers_beyond_the_limits_of_subscriptions_do_not_count() {
+        let long = "x".repeat(5_000);
+        let mut offers = vec![offer_of("dev", "blog"); 5];
+        offers[0].pubsub.clone_from(&long);
+        offers[1].topic.clone_from(&long);
+        offers[2].group.clone_from(&long);
+        offers[3].actor_id = Some(long.clone());
+        offers[4].bindings.insert(BindingKey::Filter(long));
+        assert_eq!(valid_offers(&offers, "dev", "blog").count(), 0);
+
+        let flood = vec![offer_of("dev", "blog"); 3 * MAX_SUBSCRIPTIONS];
+        assert_eq!(
+            valid_offers(&flood, "dev", "blog").count(),
+            2 * MAX_SUBSCRIPTIONS
+        );
+    }
+
+    #[test]
+    fn an_offer_survives_json_and_an_empty_object_is_none() {
+        let offer = offer_of("dev", "blog");
+        let json = serde_json::to_vec(&offer).unwrap();
+        assert_eq!(serde_json::from_slice(&json).ok(), Some(offer));
+        assert!(serde_json::from_str::<SubscriberOffer>("{}").is_err());
     }
 }

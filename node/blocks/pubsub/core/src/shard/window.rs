@@ -58,7 +58,7 @@ pub const MAX_OPEN: usize = 4_096;
 /// The maximum number of events in one read.
 pub const MAX_READ_EVENTS: usize = 256;
 /// The maximum number of events in one request, whatever the subscriber offers.
-const MAX_BATCH: usize = 1_024;
+pub const MAX_BATCH: usize = 1_024;
 /// No further event goes out while this many bytes are in flight.
 const MAX_BYTES_IN_FLIGHT: usize = 4 << 20;
 /// How often to choose again for events that wait for an instance. Other shards may eject instances

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
+use callboard_actors::protocol::ALIASES_KEY;
 use callboard_admin::topics::{TopicLine, TopicList};
 use callboard_base::clock;
 use callboard_dapr::pubsub::aliases::{AliasTable, UsedNames};
@@ -20,7 +21,6 @@ use futures_util::FutureExt;
 use super::context::BrokerContext;
 use super::operators::{self, TopicFilter};
 
-const ALIASES_KEY: &str = "n";
 /// The largest table, in bytes. That is enough for thousands of names.
 const MAX_TABLE_BYTES: usize = 1 << 20;
 /// How many times a change is tried while other nodes change the table.
@@ -49,6 +49,15 @@ impl AliasRows<'_> {
             ))
         })?;
         Ok((table, Some(row.revision)))
+    }
+
+    /// Reads like [`Self::read`], but takes a corrupt table for an empty one. The sidecars of a
+    /// namespace write its table, and must not make work on all namespaces fail.
+    async fn read_lenient(&self, namespace: &str) -> Result<(AliasTable, Option<u64>), Error> {
+        match self.read(namespace).await {
+            Err(Error::Invalid(_)) => Ok(Default::default()),
+            result => result,
+        }
     }
 
     /// Records the components of an app, and returns the table that has them.
@@ -97,7 +106,7 @@ impl AliasRows<'_> {
 
     async fn separate_in(&self, namespace: &str, used: &UsedNames) -> Result<(), Error> {
         for _ in 0..MAX_ATTEMPTS {
-            let (current, revision) = self.read(namespace).await?;
+            let (current, revision) = self.read_lenient(namespace).await?;
             let mut table = current.clone();
             table.separate(used);
             if table == current || self.compare_and_set(namespace, revision, &table).await? {
@@ -127,7 +136,7 @@ impl AliasRows<'_> {
 
         let mut list = TopicList::default();
         for namespace in namespaces {
-            let (table, _) = self.read(&namespace).await?;
+            let (table, _) = self.read_lenient(&namespace).await?;
             let pubsub = filter
                 .pubsub
                 .as_deref()

@@ -7,7 +7,7 @@ use std::time::Duration;
 use callboard_base::shares::PermitShares;
 use callboard_dapr::pubsub::envelope::OutgoingEvent;
 use callboard_network::node_client::NodeClient;
-use callboard_network::peer::{PeerFailure, PeerHandlers};
+use callboard_network::peer::{FieldLimitedBodies, PeerFailure, PeerHandlers};
 use callboard_proto::calls as wire;
 use callboard_proto::calls::event_outcome::Kind;
 use callboard_pubsub_core::shard::outcome::{DeliveredEvent, DeliveryOutcome, DeliveryRequest};
@@ -50,7 +50,8 @@ pub(super) struct DeliveryLinks {
 
 callboard_network::declare_calls! {
     for DeliveryLinks;
-    Deliver: wire::DeliverEvents => wire::EventOutcomes, PeerFailure, CancelWithCaller;
+    Deliver from Members: wire::DeliverEvents => wire::EventOutcomes, PeerFailure, CancelWithCaller,
+        FieldLimitedBodies;
 }
 
 impl DeliveryLinks {
@@ -78,10 +79,7 @@ impl DeliveryLinks {
         request: DeliveryRequest,
         may_send: impl Fn() -> bool,
     ) -> Vec<DeliveryOutcome> {
-        let _permit = self
-            .permits
-            .permit(&format!("{}/{}", request.group, request.shard.topic.name))
-            .await;
+        let _permit = self.permits.permit(&permit_user(&request)).await;
         if !may_send() {
             return Vec::new();
         }
@@ -101,6 +99,13 @@ impl DeliveryLinks {
             }
         }
     }
+}
+
+/// Returns the name of the subscription whose reserved permits a delivery may use. Equal names in
+/// two namespaces must not share them.
+fn permit_user(request: &DeliveryRequest) -> String {
+    let topic = &request.shard.topic;
+    format!("{}\0{topic}/{}", topic.namespace, request.group)
 }
 
 async fn handle_delivery(
@@ -335,5 +340,16 @@ mod tests {
             ..wire::EventOutcome::default()
         };
         assert_eq!(decode_outcome(unknown), DeliveryOutcome::GivenBack);
+    }
+
+    #[test]
+    fn subscriptions_of_two_namespaces_have_their_own_permits() {
+        let user = |namespace: &str| {
+            permit_user(&decode_request(wire::DeliverEvents {
+                namespace: namespace.to_owned(),
+                ..wire::DeliverEvents::default()
+            }))
+        };
+        assert_ne!(user("dev"), user("prod"));
     }
 }

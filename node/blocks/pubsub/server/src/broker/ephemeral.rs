@@ -7,7 +7,8 @@
 //! it is back.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Weak;
+use std::ops::ControlFlow;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use callboard_actors::Error;
@@ -20,6 +21,7 @@ use callboard_util::Instant;
 use futures_util::future::join_all;
 
 use super::context::BrokerContext;
+use super::group_scan::visit_groups;
 
 /// How long a stopping node waits for the removal of its groups.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,9 +31,29 @@ const NODE_DOWN_TIMEOUT: Duration = Duration::from_secs(30);
 const MIN_SCAN_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest interval between two reads. A restore may bring records although no node changes.
 const MAX_SCAN_INTERVAL: Duration = Duration::from_secs(600);
+/// How many groups of one namespace a read keeps. The next read finds the rest.
+const MAX_ORPHANS_PER_NAMESPACE: usize = 4_096;
 
 /// The time at which each node with an ephemeral group was first seen down.
 type DownNodes = BTreeMap<NodeRun, Instant>;
+
+/// The ephemeral groups whose node is not up, by namespace. Each namespace has its own limit, so
+/// that invented groups neither fill the memory nor displace those of another namespace.
+#[derive(Default)]
+struct OrphanedGroups(BTreeMap<Arc<str>, Vec<(NodeRun, TopicKey, String)>>);
+
+impl OrphanedGroups {
+    fn add(&mut self, run: NodeRun, topic: TopicKey, group: String) {
+        let groups = self.0.entry(topic.namespace.clone()).or_default();
+        if groups.len() < MAX_ORPHANS_PER_NAMESPACE {
+            groups.push((run, topic, group));
+        }
+    }
+
+    fn groups(&self) -> impl Iterator<Item = &(NodeRun, TopicKey, String)> {
+        self.0.values().flatten()
+    }
+}
 
 /// Removes the records of this node. What fails is left to [`end_orphans`].
 pub(super) async fn end_local_groups(context: &BrokerContext, offers: &[SubscriberOffer]) {
@@ -79,21 +101,27 @@ async fn end_expired_groups(
     epoch: &OwnedEpoch,
     down: &mut DownNodes,
 ) -> Result<(), Error> {
-    let records = epoch.read(|reader| reader.all_groups()).await?;
     let up = context.nodes.borrow().clone();
-    let runs: BTreeSet<NodeRun> = records
-        .iter()
-        .filter_map(|(_, record)| record.terms.ends_with)
-        .collect();
+    let scan = epoch.read(move |reader| {
+        let mut orphans = OrphanedGroups::default();
+        visit_groups(reader, None, |topic, record| {
+            if let Some(run) = record.terms.ends_with.filter(|run| !up.contains(run)) {
+                orphans.add(run, topic, record.group);
+            }
+            ControlFlow::Continue(())
+        })?;
+        Ok(orphans)
+    });
+    let orphans = scan.await?;
+
+    // A node may have come back during the scan.
+    let up = context.nodes.borrow().clone();
+    let runs = orphans.groups().map(|(run, ..)| *run).collect();
     let ended = ended_runs(&runs, &up, down, clock::monotonic());
 
-    for (topic, record) in records {
-        if record
-            .terms
-            .ends_with
-            .is_some_and(|run| ended.contains(&run))
-        {
-            unregister(context, topic, record.group).await?;
+    for (run, topic, group) in orphans.groups() {
+        if ended.contains(run) {
+            unregister(context, topic.clone(), group.clone()).await?;
         }
     }
     Ok(())
@@ -139,6 +167,24 @@ mod tests {
     use callboard_types::NodeId;
 
     use super::*;
+
+    #[test]
+    fn invented_components_do_not_displace_the_groups_of_another_namespace() {
+        let run = NodeRun {
+            node: NodeId(1),
+            node_start: 1,
+        };
+        let mut orphans = OrphanedGroups::default();
+        for component in 0..20_000 {
+            let topic = TopicKey::new("dev", component.to_string(), "posts");
+            orphans.add(run, topic, "blog".to_owned());
+        }
+        let orders = TopicKey::new("prod", "pubsub", "orders");
+        orphans.add(run, orders.clone(), "bank".to_owned());
+
+        assert_eq!(orphans.groups().count(), MAX_ORPHANS_PER_NAMESPACE + 1);
+        assert!(orphans.groups().any(|(_, topic, _)| *topic == orders));
+    }
 
     #[test]
     fn a_run_ends_when_its_node_stays_down_or_starts_again() {

@@ -7,16 +7,13 @@ use std::sync::{Arc, Weak};
 
 use callboard_base::problems::Problem;
 use callboard_dapr::pubsub::subscription::{TopicSubscription, effective_subscriptions};
+use callboard_pubsub_core::shard::directory::MAX_SUBSCRIPTIONS;
 use callboard_resources::Resources;
 
 use super::handler::TopicHandler;
 use super::local::LocalQueue;
 use super::streams::TopicStream;
 use crate::problems::SUBSCRIPTION_REFUSED;
-
-/// The maximum number of subscriptions from files and the app's list that a node serves. The same
-/// limit applies to streams.
-pub(super) const MAX_SUBSCRIPTIONS: usize = 1_000;
 
 #[derive(Default)]
 pub(super) struct SubscriptionTable {

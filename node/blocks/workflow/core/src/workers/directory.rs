@@ -16,6 +16,10 @@ use super::concurrency::LimitClass;
 use super::identity::WorkKind;
 use crate::keys::WorkflowApp;
 
+/// The maximum number of streams of one node.
+pub const MAX_STREAMS: usize = 128;
+/// The maximum number of workflows, and of activities, that have a concurrency limit in an offer.
+const MAX_NAMED_LIMITS: usize = 10_000;
 /// If the directory has more apps than this, it forgets those without workers.
 const MAX_APPS: usize = 4_096;
 /// For this time after a change of an app's workers, a deployment may still be in progress.
@@ -42,6 +46,21 @@ pub struct WorkerOffer {
     pub max_bytes: usize,
     /// Limits and retention.
     pub settings: WorkflowSettings,
+}
+
+impl WorkerOffer {
+    /// Whether a node of this app may make the offer: it names that app, and is within the limits
+    /// of a node. So a node gets no work of another app.
+    pub fn is_valid_for(&self, namespace: &str, app: &str) -> bool {
+        let has_few_limits = WorkKind::ALL
+            .into_iter()
+            .all(|kind| kind.limits(&self.settings).by_name.len() <= MAX_NAMED_LIMITS);
+
+        self.namespace == namespace
+            && self.app == app
+            && self.streams.len() <= MAX_STREAMS
+            && has_few_limits
+    }
 }
 
 /// A stream of any node.
@@ -268,5 +287,32 @@ impl WorkerAddress {
             instance.as_bytes(),
             xxh3_64_with_seed(&self.stream.to_le_bytes(), self.node.0),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_offers_workers_only_for_its_own_app_and_within_its_limits() {
+        let offer = WorkerOffer {
+            namespace: "dev".to_owned(),
+            app: "blog".to_owned(),
+            streams: (1..=MAX_STREAMS as u64).map(|id| (id, false)).collect(),
+            ..WorkerOffer::default()
+        };
+        assert!(offer.is_valid_for("dev", "blog"));
+        assert!(!offer.is_valid_for("prod", "blog"));
+        assert!(!offer.is_valid_for("dev", "shop"));
+
+        let mut many_streams = offer.clone();
+        many_streams.streams.insert(0, false);
+        assert!(!many_streams.is_valid_for("dev", "blog"));
+
+        let mut many_limits = offer;
+        let names = (0..=MAX_NAMED_LIMITS).map(|number| (number.to_string(), 1));
+        many_limits.settings.activities.by_name.extend(names);
+        assert!(!many_limits.is_valid_for("dev", "blog"));
     }
 }

@@ -73,12 +73,40 @@ pub(super) trait QueuedInstances: Send + Sync {
 pub(crate) struct Backlog {
     lines: Keyed<WorkQueueName, WorkLine>,
     /// The queues that have a feeder.
-    on_disk: Mutex<BTreeMap<WorkQueueName, StoredQueue>>,
+    on_disk: Mutex<StoredQueues>,
     partitions: watch::Sender<BTreeMap<EpochId, PartitionBacklog>>,
     workers: Workers,
     tasks: Tasks,
 }
 
+/// The queues that have entries on disk, by namespace. Each namespace has its own limit, so that
+/// its queues keep none of another one from being served.
+#[derive(Default)]
+struct StoredQueues(BTreeMap<Arc<str>, BTreeMap<WorkQueueName, StoredQueue>>);
+
+impl StoredQueues {
+    fn get_mut(&mut self, queue: &WorkQueueName) -> Option<&mut StoredQueue> {
+        self.0.get_mut(&queue.app.namespace)?.get_mut(queue)
+    }
+
+    /// Returns the entry of a queue, or `None` if it would be one too many for its namespace.
+    fn entry(&mut self, queue: WorkQueueName) -> Option<Entry<'_, WorkQueueName, StoredQueue>> {
+        let queues = self.0.entry(queue.app.namespace.clone()).or_default();
+        let fits = queues.len() < MAX_QUEUES || queues.contains_key(&queue);
+        fits.then(|| queues.entry(queue))
+    }
+
+    fn remove(&mut self, queue: &WorkQueueName) {
+        if let Entry::Occupied(mut queues) = self.0.entry(queue.app.namespace.clone()) {
+            queues.get_mut().remove(queue);
+            if queues.get().is_empty() {
+                queues.remove();
+            }
+        }
+    }
+}
+
+#[derive(Default)]
 struct StoredQueue {
     /// The entries that have been reported since the feeder last looked.
     reported: QueueCursors,
@@ -152,8 +180,8 @@ impl Backlog {
 
     /// Returns when the oldest work on disk became due, if younger work must wait behind it.
     pub(super) fn oldest_on_disk(&self, queue: &WorkQueueName) -> Option<Timestamp> {
-        let on_disk = self.on_disk.lock();
-        let stored = on_disk.get(queue).filter(|stored| !stored.is_blocked)?;
+        let mut on_disk = self.on_disk.lock();
+        let stored = on_disk.get_mut(queue).filter(|stored| !stored.is_blocked)?;
         Some(stored.oldest)
     }
 
@@ -167,18 +195,16 @@ impl Backlog {
         };
 
         let mut on_disk = self.on_disk.lock();
-        let is_full = on_disk.len() >= MAX_QUEUES;
         let stored = match on_disk.entry(queue) {
-            Entry::Occupied(stored) => stored.into_mut(),
+            Some(Entry::Occupied(stored)) => stored.into_mut(),
             // A later census reports the entry again.
-            Entry::Vacant(_) if is_full => return,
-            Entry::Vacant(vacant) => {
+            None => return,
+            Some(Entry::Vacant(vacant)) => {
                 let feeder = self.clone().run_feeder(vacant.key().clone());
                 self.tasks.spawn(TaskKind::Work, "workflow queue", feeder);
                 vacant.insert(StoredQueue {
-                    reported: QueueCursors::new(),
                     oldest: items.since,
-                    is_blocked: false,
+                    ..StoredQueue::default()
                 })
             }
         };
@@ -513,5 +539,32 @@ fn has_capacity(size: &LineSize, items: usize) -> bool {
 fn rewind(cursors: &mut QueueCursors, id: EpochId, entry: ActorKey) {
     if cursors.get(&id).is_none_or(|cursor| entry < *cursor) {
         cursors.insert(id, entry);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_workflow_core::workers::WorkKind;
+
+    use super::*;
+
+    #[test]
+    fn the_queues_of_one_namespace_leave_capacity_for_other_namespaces() {
+        let queue = |namespace: &str, name: usize| WorkQueueName {
+            app: WorkflowApp::new(namespace, "shop"),
+            kind: WorkKind::Activity,
+            name: name.to_string().into(),
+        };
+        let mut queues = StoredQueues::default();
+        for name in 0..MAX_QUEUES {
+            queues.entry(queue("dev", name)).unwrap().or_default();
+        }
+
+        assert!(queues.entry(queue("dev", 0)).is_some());
+        assert!(queues.entry(queue("dev", MAX_QUEUES)).is_none());
+        assert!(queues.entry(queue("prod", 0)).is_some());
+
+        queues.remove(&queue("dev", 0));
+        assert!(queues.entry(queue("dev", MAX_QUEUES)).is_some());
     }
 }

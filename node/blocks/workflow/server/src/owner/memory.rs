@@ -4,6 +4,9 @@
 //!
 //! Both are throttled in stages. First their instances begin no work, and wait on disk. Then those
 //! that grow are dropped from memory. Only a flood of requests is refused.
+//!
+//! Many apps together can use up the budget of their namespace. That of the node is larger, so they
+//! leave memory for other namespaces.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +15,10 @@ use callboard_workflow_core::keys::WorkflowApp;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
+/// The memory for the instances of one namespace.
 const BUDGET_BYTES: usize = 256 << 20;
+/// The memory for the instances of all namespaces.
+const NODE_BUDGET_BYTES: usize = 320 << 20;
 /// The memory of the task and the mailbox of an instance. This limits their number, too.
 const INSTANCE_BYTES: usize = 16 << 10;
 
@@ -32,6 +38,7 @@ pub(crate) struct InstanceMemory(Mutex<InstanceMemoryUsage>);
 #[derive(Default)]
 struct InstanceMemoryUsage {
     total: usize,
+    by_namespace: BTreeMap<Arc<str>, usize>,
     by_app: BTreeMap<WorkflowApp, AppMemoryUsage>,
 }
 
@@ -51,20 +58,25 @@ pub(super) struct InstanceCharge {
 }
 
 impl InstanceMemoryUsage {
-    fn free_bytes(&self) -> usize {
-        BUDGET_BYTES.saturating_sub(self.total)
+    /// The memory that is free both in the app's namespace and on the node.
+    fn free_bytes(&self, app: &WorkflowApp) -> usize {
+        let namespace_bytes = self.by_namespace.get(&app.namespace).copied().unwrap_or(0);
+        let free_on_node = NODE_BUDGET_BYTES.saturating_sub(self.total);
+        BUDGET_BYTES
+            .saturating_sub(namespace_bytes)
+            .min(free_on_node)
     }
 
-    fn workflow_limit(&self, purpose: MemoryPurpose) -> usize {
+    fn workflow_limit(&self, app: &WorkflowApp, purpose: MemoryPurpose) -> usize {
         match purpose {
-            MemoryPurpose::BeginWork => self.free_bytes() / 2,
-            MemoryPurpose::Grow | MemoryPurpose::TakeRequest => self.free_bytes(),
+            MemoryPurpose::BeginWork => self.free_bytes(app) / 2,
+            MemoryPurpose::Grow | MemoryPurpose::TakeRequest => self.free_bytes(app),
         }
     }
 
     fn allows(&self, app: &WorkflowApp, purpose: MemoryPurpose) -> bool {
         let app_bytes = self.by_app.get(app).map_or(0, |used| used.total);
-        app_bytes < purpose as usize * self.free_bytes()
+        app_bytes < purpose as usize * self.free_bytes(app)
     }
 }
 
@@ -77,10 +89,12 @@ impl InstanceMemory {
     /// just below its limit.
     pub fn full_apps(&self) -> Vec<WorkflowApp> {
         let used = self.0.lock();
-        let near_limit = used.workflow_limit(MemoryPurpose::BeginWork) / 4 * 3;
         used.by_app
             .iter()
-            .filter(|(_, app)| app.by_workflow.values().any(|bytes| *bytes >= near_limit))
+            .filter(|(app, usage)| {
+                let near_limit = used.workflow_limit(app, MemoryPurpose::BeginWork) / 4 * 3;
+                usage.by_workflow.values().any(|bytes| *bytes >= near_limit)
+            })
             .map(|(app, _)| app.clone())
             .collect()
     }
@@ -122,7 +136,7 @@ impl InstanceCharge {
         let app = used.by_app.get(&self.app);
         let workflow_bytes = app.and_then(|app| app.by_workflow.get(&self.workflow));
         let others = workflow_bytes.map_or(0, |bytes| bytes - self.bytes);
-        used.allows(&self.app, purpose) && others < used.workflow_limit(purpose)
+        used.allows(&self.app, purpose) && others < used.workflow_limit(&self.app, purpose)
     }
 
     fn set(&mut self, workflow: u64, bytes: usize) {
@@ -132,6 +146,14 @@ impl InstanceCharge {
 
         let mut used = self.memory.0.lock();
         used.total = used.total - self.bytes + bytes;
+
+        let namespace = &self.app.namespace;
+        let namespace_bytes = used.by_namespace.entry(namespace.clone()).or_default();
+        *namespace_bytes = *namespace_bytes - self.bytes + bytes;
+        if *namespace_bytes == 0 {
+            used.by_namespace.remove(namespace);
+        }
+
         let app = used.by_app.entry(self.app.clone()).or_default();
         app.total = app.total - self.bytes + bytes;
 
@@ -192,5 +214,20 @@ mod tests {
         let imports: Vec<_> = std::iter::from_fn(|| begin("import")).collect();
         assert!((80..90).contains(&imports.len()), "{}", imports.len());
         assert!(begin("order").is_some());
+    }
+
+    #[test]
+    fn the_apps_of_one_namespace_leave_memory_for_other_namespaces() {
+        let memory = Arc::new(InstanceMemory::default());
+        let flood: Vec<_> = (0..)
+            .map_while(|app: u32| memory.try_admit(WorkflowApp::new("dev", app.to_string())))
+            .collect();
+        assert_eq!(flood.len(), BUDGET_BYTES / INSTANCE_BYTES);
+
+        let mut other = memory.try_admit(WorkflowApp::new("prod", "bank")).unwrap();
+        assert!(other.resize("pay", 16 << 20) && other.may_begin());
+
+        drop((flood, other));
+        assert!(memory.0.lock().by_namespace.is_empty());
     }
 }

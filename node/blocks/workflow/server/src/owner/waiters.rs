@@ -35,10 +35,12 @@ impl StatusWaiters {
         }
     }
 
-    /// Registers a waiter, or returns `None` if the app has too many. Call it before the first
-    /// read, so that no change is missed.
+    /// Registers a waiter, or returns `None` if the app or its namespace has too many. Call it
+    /// before the first read, so that no change is missed.
     pub fn join<'a>(&'a self, key: &'a InstanceKey) -> Option<StatusWaiter<'a>> {
-        let _permit = self.permits.try_acquire(key.workflow_app())?;
+        let _permit = self
+            .permits
+            .try_acquire_in_group(&key.namespace, &key.app)?;
         let states = Some(
             self.by_instance
                 .lock()

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use callboard_actors::owner::{EpochCalls, EpochService, Error, OwnedEpoch, OwnerService};
 use callboard_machine::partition::PartitionEffect;
-use callboard_network::peer::{PeerCallId, PeerRequest, ProtobufBodies};
+use callboard_network::peer::{AllowedSenders, PeerCallId, PeerRequest, ProtobufBodies};
 use callboard_proto::calls::{WorkflowMatches, WorkflowSearch};
-use callboard_types::ActorKey;
+use callboard_types::{ActorKey, GatewayIdentity};
 use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, Semaphore};
 
@@ -18,11 +18,14 @@ use super::corruption::{self, CheckedRange};
 use super::count::{self, PartitionCounts, WorkflowCountRequest};
 use super::problems::WorkflowProblems;
 use crate::scan::PartitionScanner;
+use crate::senders::is_sidecar_of;
 use crate::suspects::SuspectsByEpoch;
 
 /// The delay before suspects are checked. It batches the suspects of an import, and serves as the
 /// backoff after an error.
 const CHECK_DELAY: Duration = Duration::from_secs(1);
+/// The maximum number of statuses in the search of a sidecar. Each instance is compared with them.
+const MAX_STATUSES: usize = 64;
 
 /// The owner service for workflow searches. It holds the state that all partitions of a node share.
 pub struct SearchService {
@@ -67,6 +70,7 @@ impl OwnerService for SearchService {
 
 impl PeerRequest<SearchService> for WorkflowSearch {
     const ID: PeerCallId = PeerCallId::Name("workflow-search");
+    const SENDERS: AllowedSenders<Self> = AllowedSenders::GatewaysIf(may_search);
     type Response = WorkflowMatches;
     type Refusal = Error;
     type Codec = ProtobufBodies;
@@ -74,9 +78,19 @@ impl PeerRequest<SearchService> for WorkflowSearch {
 
 impl PeerRequest<SearchService> for WorkflowCountRequest {
     const ID: PeerCallId = PeerCallId::Name("workflow-count");
+    const SENDERS: AllowedSenders<Self> = AllowedSenders::Members;
     type Response = PartitionCounts;
     type Refusal = Error;
     type Codec = ProtobufBodies;
+}
+
+/// Whether an enrolled gateway may make this search: a sidecar, among the instances of its own app.
+/// A search without a namespace or an app would match all.
+fn may_search(search: &WorkflowSearch, sender: &GatewayIdentity) -> bool {
+    let (Some(namespace), Some(app)) = (&search.namespace, &search.app) else {
+        return false;
+    };
+    is_sidecar_of(sender, namespace, app) && search.statuses.len() <= MAX_STATUSES
 }
 
 impl PartitionSearch {
@@ -169,5 +183,38 @@ impl EpochService for PartitionSearch {
     fn serve(self: Arc<Self>, calls: &mut EpochCalls) {
         calls.serve(&self, Self::search);
         calls.serve(&self, Self::count);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::senders::tests::{assert_only_own_app, dev_blog};
+
+    fn search(namespace: Option<&str>, app: Option<&str>) -> WorkflowSearch {
+        WorkflowSearch {
+            namespace: namespace.map(str::to_owned),
+            app: app.map(str::to_owned),
+            ..WorkflowSearch::default()
+        }
+    }
+
+    #[test]
+    fn a_sidecar_searches_only_the_instances_of_its_app() {
+        assert_only_own_app(|namespace, app, sender| {
+            may_search(&search(Some(&namespace), Some(&app)), sender)
+        });
+
+        let costly = WorkflowSearch {
+            statuses: vec![0; MAX_STATUSES + 1],
+            ..search(Some("dev"), Some("blog"))
+        };
+        for refused in [
+            search(None, Some("blog")),
+            search(Some("dev"), None),
+            costly,
+        ] {
+            assert!(!may_search(&refused, &dev_blog()), "{refused:?}");
+        }
     }
 }

@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Serialize, Deserialize)]
 pub struct FindActivity(pub WorkId);
 
-callboard_network::declare_calls! { "workflow-activity": FindActivity => ActivityPresence; }
+callboard_network::declare_calls! {
+    "workflow-activity" from Members: FindActivity => ActivityPresence;
+}
 
 /// The state of an activity on one node.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

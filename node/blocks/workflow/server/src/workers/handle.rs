@@ -35,7 +35,7 @@ use super::dispatch::{ActivityAttempt, ActivityEnd, DispatchError, TurnResponse,
 use super::intake::{WorkIntake, outcome};
 use super::limits::CountAhead;
 use super::offers::{self, WorkersQuery};
-use super::relay::FindItem;
+use super::relay::{self, FindItem};
 use super::streams::{OpenWork, ResponseWaiter, TooManyWorkers, WorkItems, WorkerStreams};
 use crate::access;
 use crate::lines::Place;
@@ -76,7 +76,7 @@ pub(crate) struct TurnResponseHead {
 
 callboard_network::declare_calls! {
     for Workers;
-    Work: AssignWork => WorkOutcome, PeerFailure, CancelWithCaller;
+    Work from Members: AssignWork => WorkOutcome, PeerFailure, CancelWithCaller;
 }
 
 impl Workers {
@@ -99,13 +99,13 @@ impl Workers {
         let intake = self.intake.clone();
         let claims = intake.claims.clone();
         let limiter = intake.limiter.clone();
-        let streams = intake.streams.clone();
+        let items = intake.clone();
 
         access::register_handler(handlers, context.config.clone(), context.resources.clone())
             .serve(&self.intake, accept)
-            .serve_query(move |_: WorkersQuery| offers::local_offer(&intake))
+            .serve_query(move |query: WorkersQuery| offers::offer_for(&intake, &query))
             .serve_query(move |FindActivity(id): FindActivity| claims.find(&id))
-            .serve_query(move |FindItem(key): FindItem| streams.find(&key))
+            .serve_query(move |query: FindItem| relay::find_item(&items, &query))
             .serve_query(move |query: CountAhead| limiter.count_ahead(&query))
     }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_types::{NodeId, Timestamp};
+use callboard_types::{GatewayIdentity, NodeId, Timestamp};
 use callboard_workflow_core::workers::{
     ConcurrencyLedger, LimitClass, LimitScope, LimitTicket, WorkKind,
 };
@@ -26,6 +26,7 @@ use tokio::time::{Instant, timeout_at};
 use super::context::WorkersContext;
 use crate::lanes::Keyed;
 use crate::lines::WorkLine;
+use crate::senders::is_sidecar_of;
 
 /// How often a waiting item polls the other nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -42,7 +43,12 @@ pub struct CountAhead {
 callboard_network::declare_calls! {
     // The count, or `None` if the node does not know the sender yet and so would not count the
     // sender's items.
-    "workflow-limit": CountAhead => Option<usize>;
+    "workflow-limit" from GatewaysIf(may_count): CountAhead => Option<usize>;
+}
+
+/// Whether an enrolled gateway may send this query: a sidecar, about the limits of its own app.
+fn may_count(query: &CountAhead, sender: &GatewayIdentity) -> bool {
+    is_sidecar_of(sender, &query.namespace, &query.app)
 }
 
 /// Enforces the app's concurrency limits, together with the app's other nodes.
@@ -204,5 +210,28 @@ impl Drop for LimitPermit {
     fn drop(&mut self) {
         self.limiter.ledger.lock().leave(&self.class, self.ticket);
         self.limiter.freed.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::senders::tests::assert_only_own_app;
+
+    #[test]
+    fn a_sidecar_counts_only_the_items_of_its_app() {
+        assert_only_own_app(|namespace, app, sender| {
+            let class = LimitClass(WorkKind::Activity, LimitScope::App);
+            let ticket = ConcurrencyLedger::default().draw(&class, NodeId(1));
+            may_count(
+                &CountAhead {
+                    namespace,
+                    app,
+                    class,
+                    ticket,
+                },
+                sender,
+            )
+        });
     }
 }

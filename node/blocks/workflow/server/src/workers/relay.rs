@@ -13,7 +13,7 @@ use callboard_base::clock;
 use callboard_base::tasks::TaskKind;
 use callboard_network::node_client::LinkError;
 use callboard_proto::calls::RelayWorkResponse;
-use callboard_types::NodeId;
+use callboard_types::{GatewayIdentity, NodeId};
 use callboard_workflow_core::workers::{
     FoundItem, ResponseKey, WorkKind, is_javascript, token_issuer,
 };
@@ -22,6 +22,8 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use super::handle::Workers;
+use super::intake::WorkIntake;
+use crate::senders::is_sidecar_of;
 
 /// How long a response waits for a link to the node of its stream.
 const LINK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,9 +35,30 @@ const RELAY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Asks a node for the item to which a response without a token would belong.
 #[derive(Serialize, Deserialize)]
-pub struct FindItem(pub ResponseKey);
+pub struct FindItem {
+    /// The app of the worker. Nodes of other apps find nothing.
+    namespace: String,
+    app: String,
+    key: ResponseKey,
+}
 
-callboard_network::declare_calls! { "workflow-item": FindItem => Option<FoundItem>; }
+callboard_network::declare_calls! {
+    "workflow-item" from GatewaysIf(may_find): FindItem => Option<FoundItem>;
+}
+
+/// Whether an enrolled gateway may send this query: a sidecar, about the items of its own app.
+fn may_find(query: &FindItem, sender: &GatewayIdentity) -> bool {
+    is_sidecar_of(sender, &query.namespace, &query.app)
+}
+
+/// Returns the item that another node of this app looks for.
+pub fn find_item(intake: &WorkIntake, query: &FindItem) -> Option<FoundItem> {
+    let config = &intake.context.config;
+    if query.namespace != config.namespace || query.app != config.app_id {
+        return None;
+    }
+    intake.streams.find(&query.key)
+}
 
 /// The sender of a worker's response.
 #[derive(Debug, Clone, Copy, Default)]
@@ -157,7 +180,12 @@ impl Workers {
         }
 
         let queries = self.intake.context.queries.get()?;
-        let query = &FindItem(key.clone());
+        let config = &self.intake.context.config;
+        let query = &FindItem {
+            namespace: config.namespace.clone(),
+            app: config.app_id.clone(),
+            key: key.clone(),
+        };
         let found = self
             .intake
             .context
@@ -177,5 +205,29 @@ impl Workers {
         // The open dispatch comes first. An abandoned one counts only if this node has none.
         let (node, item) = found.iter().max_by_key(|(_, item)| item.is_open)?;
         (item.is_open || local.is_none()).then(|| (*node, item.token.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::senders::tests::assert_only_own_app;
+
+    #[test]
+    fn a_sidecar_looks_only_for_the_items_of_its_app() {
+        assert_only_own_app(|namespace, app, sender| {
+            let key = ResponseKey {
+                task: None,
+                instance: "order".to_owned(),
+            };
+            may_find(
+                &FindItem {
+                    namespace,
+                    app,
+                    key,
+                },
+                sender,
+            )
+        });
     }
 }

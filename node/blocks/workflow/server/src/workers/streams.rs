@@ -17,8 +17,8 @@ use callboard_proto::taskhub::work_item::Request;
 use callboard_proto::taskhub::{HealthPing, WorkItem};
 use callboard_util::Instant;
 use callboard_workflow_core::workers::{
-    FoundItem, ResponseKey, ResponseMatch, WaitingItems, WaitingKey, WorkDemand, WorkKind,
-    WorkTable, WorkerOffer, WorkerTraits,
+    FoundItem, MAX_STREAMS, ResponseKey, ResponseMatch, WaitingItems, WaitingKey, WorkDemand,
+    WorkKind, WorkTable, WorkerOffer, WorkerTraits,
 };
 use futures_util::stream::{self, BoxStream};
 use futures_util::task::AtomicWaker;
@@ -34,7 +34,6 @@ use super::first_stream::FirstStreams;
 use super::limits::LimitPermit;
 use super::metrics::ActivityMeter;
 
-const MAX_STREAMS: usize = 128;
 /// The size of the unread backlog at which a stream receives no further items.
 const MAX_UNREAD_BYTES: usize = 1 << 20;
 /// A stream ends if its worker reads none of the waiting items for this long.

@@ -338,3 +338,15 @@ async fn an_activity_runs_until_its_result_is_stored_and_the_owners_learn_if_tha
         assert_eq!(workers.intake.streams.offer().borrow().losses, losses);
     }
 }
+
+#[tokio::test]
+async fn a_node_shows_its_offer_only_to_a_query_for_its_namespace() {
+    let workers = node();
+    let _items = connect(&workers, WorkerCapability::HealthPing);
+
+    let has_offer = |namespace: &str| {
+        let namespace = namespace.to_owned();
+        offers::offer_for(&workers.intake, &offers::WorkersQuery { namespace }).is_some()
+    };
+    assert_eq!(["default", "dev"].map(has_offer), [true, false]);
+}

@@ -1,6 +1,7 @@
 //! Serves an operator's queries and edits of topics at the owner of a partition, for the shards in
 //! that partition. A *parked* event is one that a consumer group has given up on.
 
+use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 
 use callboard_actors::owner::{EpochCalls, Error as OwnerError, OwnedEpoch};
@@ -20,6 +21,7 @@ use super::protocol::{
 use crate::broker::context::BrokerContext;
 use crate::broker::dead_letters;
 use crate::broker::delayed::{self, DelayedAddress};
+use crate::broker::group_scan::visit_groups;
 use crate::broker::shard_log::ShardLog;
 use crate::broker::stats;
 
@@ -205,15 +207,17 @@ fn list(
     }
 
     if range.partition == PartitionId(0) {
-        let groups = reader.all_groups()?.into_iter();
-        let groups = groups.filter(|(component, record)| {
-            filter.matches(&component.namespace, &component.pubsub, &record.topic)
-        });
-        found.extend(
-            groups
-                .take(max_lines)
-                .map(|(component, record)| stats::registered_line(&component, record)),
-        );
+        let max_found = found.len() + max_lines;
+        visit_groups(reader, filter.namespace.as_deref(), |topic, record| {
+            if filter.matches(&topic.namespace, &topic.pubsub, &topic.name) {
+                found.push(stats::registered_line(&topic, record));
+            }
+            if found.len() < max_found {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        })?;
     }
 
     Ok(ListPart {

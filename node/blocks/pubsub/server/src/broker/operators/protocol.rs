@@ -3,7 +3,7 @@
 
 use callboard_actors::owner::Error as OwnerError;
 use callboard_admin::topics::{EventContent, EventLine, EventPage, SeekCounts, TopicLine};
-use callboard_types::covers;
+use callboard_types::{GatewayIdentity, covers};
 use serde::{Deserialize, Serialize};
 
 use crate::broker::delayed::DelayedAddress;
@@ -67,13 +67,23 @@ pub enum TopicEdit {
 
 // In these requests, a topic is its namespace, component and name.
 callboard_network::declare_calls! {
-    "pubsub-list": TopicListCall => ListPart, OwnerError;
-    "pubsub-delayed-page": DelayedPageCall => PagePart<DelayedAddress>, OwnerError;
-    "pubsub-delayed-event": DelayedEventCall => Option<EventContent>, OwnerError;
-    "pubsub-page": EventPageCall => PagePart, OwnerError;
-    "pubsub-event": EventContentCall => Option<EventContent>, OwnerError;
-    "pubsub-seek": GroupSeekCall => Vec<SeekCounts>, OwnerError;
-    "pubsub-change": TopicEditCall => u64, OwnerError;
+    "pubsub-list" from GatewaysIf(may_list): TopicListCall => ListPart, OwnerError;
+    "pubsub-delayed-page" from Members: DelayedPageCall => PagePart<DelayedAddress>, OwnerError;
+    "pubsub-delayed-event" from Members: DelayedEventCall => Option<EventContent>, OwnerError;
+    "pubsub-page" from Members: EventPageCall => PagePart, OwnerError;
+    "pubsub-event" from Members: EventContentCall => Option<EventContent>, OwnerError;
+    "pubsub-seek" from Members: GroupSeekCall => Vec<SeekCounts>, OwnerError;
+    "pubsub-change" from Members: TopicEditCall => u64, OwnerError;
+}
+
+/// Whether an enrolled gateway may list these topics. A sidecar lists those of its namespace, to
+/// decide whether a component may become an alias. It needs no pattern, which is costly to match.
+fn may_list(TopicListCall(filter): &TopicListCall, sender: &GatewayIdentity) -> bool {
+    let is_own_namespace = filter
+        .namespace
+        .as_ref()
+        .is_some_and(|namespace| sender.is_in(namespace));
+    !sender.is_ingress() && is_own_namespace && filter.pattern.is_none()
 }
 
 /// Lists topics.
@@ -213,6 +223,8 @@ pub(super) fn merge_into_page<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usi
 
 #[cfg(test)]
 mod tests {
+    use callboard_types::{GatewayRole, ProofId};
+
     use super::*;
 
     fn part(events: &[&str], is_cut: bool) -> PagePart {
@@ -253,5 +265,29 @@ mod tests {
         assert_eq!(shown(parts(false), 2), "0-5 1-9 > 1-9");
         assert_eq!(shown(parts(true), 4), "0-5 1-9 1-10 > 1-10");
         assert_eq!(["3", "-1", "3-", "a-1"].map(EventAddress::parse), [None; 4]);
+    }
+
+    #[test]
+    fn a_sidecar_lists_only_the_topics_of_its_namespace() {
+        let allows = |role, namespace: Option<&str>, pattern: Option<&str>| {
+            let filter = TopicFilter {
+                namespace: namespace.map(str::to_owned),
+                pattern: pattern.map(str::to_owned),
+                ..TopicFilter::default()
+            };
+            let sender = GatewayIdentity {
+                role,
+                namespace: "dev".to_owned(),
+                app_id: "blog".to_owned(),
+                proof: ProofId(1),
+            };
+            may_list(&TopicListCall(filter), &sender)
+        };
+
+        assert!(allows(GatewayRole::Sidecar, Some("dev"), None));
+        assert!(!allows(GatewayRole::Sidecar, Some("prod"), None));
+        assert!(!allows(GatewayRole::Sidecar, None, None));
+        assert!(!allows(GatewayRole::Sidecar, Some("dev"), Some("*")));
+        assert!(!allows(GatewayRole::Ingress, Some("dev"), None));
     }
 }
