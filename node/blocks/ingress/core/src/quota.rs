@@ -103,7 +103,7 @@ impl QuotaWindow {
                 // Set each time: a late request from another node may have used the length of the
                 // last month.
                 self.ends_at = now
-                    .saturating_sub((now - start).rem_euclid(window_ms))
+                    .saturating_sub(now.saturating_sub(start).rem_euclid(window_ms))
                     .saturating_add(window_ms);
             }
             QuotaKind::Flexible => {

@@ -31,7 +31,7 @@
 //!   deployments  compiles bundles, and checks them before a deployment
 //!   follow       watches the sources, and replaces what is served
 //!   management   Apigee's API for bundles, products, developers, apps, target servers and maps
-//!   admin        the handlers of the cluster API
+//!   admin        the handlers of the cluster API, which also query enrolled ingresses
 //!   health       what is wrong with the ingress; `problems` and `error`: the kinds and types
 //! ```
 //!

@@ -80,7 +80,7 @@ impl SharedQuotas {
     /// Returns the nodes that may count for a key, in order of preference.
     ///
     /// All nodes compute the same order: they agree on the members, and gossip only says which of
-    /// them are down.
+    /// them are down. Only storage nodes count, so no enrolled gateway sees the keys of clients.
     fn owners(&self, key: &ScopedKey) -> Vec<NodeId> {
         let hash_input = format!("{}\0{}\0{}", key.store, key.scope, key.key);
         let view = self.view.borrow().clone();
@@ -108,7 +108,7 @@ impl SharedQuotas {
 
 callboard_network::declare_calls! {
     for QuotaCounts;
-    IngressQuota: wire::QuotaCall => wire::QuotaResult, PeerFailure, RunToCompletion;
+    IngressQuota from Ingress: wire::QuotaCall => wire::QuotaResult, PeerFailure, RunToCompletion;
 }
 
 impl QuotaCounts {

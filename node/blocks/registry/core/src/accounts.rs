@@ -29,7 +29,7 @@ mod signature;
 pub mod switch;
 mod users;
 
-pub use access::{ACCESS_TABLES, decides_access};
+pub use access::{ACCESS_TABLES, decides_access, token_to_verify, verify_token};
 pub use built_in::ROOT;
 pub(crate) use built_in::create_root;
 pub(crate) use routes::routes;

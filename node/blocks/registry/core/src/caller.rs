@@ -7,6 +7,7 @@ use callboard_util::wildcard::matches_wildcard;
 
 use crate::error::{ErrorCode, RegistryError};
 use crate::model::MicroService;
+use crate::rights::CallerAccount;
 
 /// In the domains of an account, this stands for every domain.
 pub const ALL_DOMAINS: &str = "*";
@@ -25,14 +26,6 @@ pub struct CallerAccess {
     /// calls through its sidecar, or the engine (a tenant space) whose dedicated port a client
     /// uses.
     pub(crate) namespace: Option<String>,
-}
-
-/// The account that the token names, with its current roles and domains.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CallerAccount {
-    pub name: String,
-    pub roles: Vec<String>,
-    pub domains: Vec<String>,
 }
 
 impl CallerAccess {

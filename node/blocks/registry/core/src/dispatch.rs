@@ -200,7 +200,7 @@ fn convert_failure(request: &RegistryRequest, failure: Failure) -> Failure {
 /// Reserves memory for parsing the body. Internal bodies are exempt: they are files and rows, which
 /// are not parsed into trees.
 fn reserve_body_memory(request: &RegistryRequest, draft: &mut Draft<'_>) -> Result<(), Failure> {
-    if !request.is_internal && !request.body.is_empty() {
+    if !request.is_trusted() && !request.body.is_empty() {
         draft.hold_memory([document::reserve_for_body(&request.body, draft.budget())?]);
     }
     Ok(())

@@ -49,6 +49,9 @@ pub enum RegistryTable {
     /// Roles. Key: name.
     Role = 21,
     /// The secret that signs tokens. Accounts are on as long as it exists. Its key has no parts.
+    ///
+    /// An enrolled sidecar has this row without the secret, and the marker `change`, which is
+    /// written whenever accounts or roles change.
     TokenSecret = 22,
     /// Configuration values. Key: domain, project, id.
     Configuration = 30,
@@ -105,6 +108,47 @@ pub enum RegistryTable {
 }
 
 impl RegistryTable {
+    /// Every table. An enrolled gateway gets nothing of one that is missing here.
+    pub(crate) const ALL: [Self; 37] = [
+        Self::Service,
+        Self::ServiceName,
+        Self::ServiceAlias,
+        Self::Instance,
+        Self::InstanceChange,
+        Self::Schema,
+        Self::Tags,
+        Self::Rule,
+        Self::Provider,
+        Self::Consumer,
+        Self::ContractUser,
+        Self::ContractChange,
+        Self::OfflineMarks,
+        Self::Account,
+        Self::Role,
+        Self::TokenSecret,
+        Self::Configuration,
+        Self::ConfigurationChange,
+        Self::Engine,
+        Self::EngineJob,
+        Self::EnginePort,
+        Self::Application,
+        Self::DubboService,
+        Self::IngressEnvironmentExcerpt,
+        Self::BundleRevision,
+        Self::BundleFile,
+        Self::BundleDeployment,
+        Self::IngressEnvironmentDigest,
+        Self::Restore,
+        Self::NameOwner,
+        Self::KnownApp,
+        Self::Contract,
+        Self::ConfigurationHistory,
+        Self::ContractMethods,
+        Self::BundleContent,
+        Self::IngressEnvironmentContent,
+        Self::LearnedMethods,
+    ];
+
     /// Whether an encoded key or prefix belongs to this table.
     pub fn contains(self, key: &[u8]) -> bool {
         key.first() == Some(&(self as u8))

@@ -12,6 +12,7 @@
 //! | layer | module | purpose |
 //! |---|---|---|
 //! | dispatch | [`memory`] | a whole registry in memory, for tests |
+//! | | [`enrolled`] | the rows that an enrolled gateway gets, and the requests that it may send |
 //! | | `dispatch` | finds the handler of a request, checks the permission, and runs it |
 //! | APIs | [`listing`] | the contents of all tenants, for operators |
 //! | | [`names`] | which app owns an actor type, a consumer group or a service; what an app may see and change |
@@ -27,7 +28,7 @@
 //! | derived rows | `applications`, [`contract`] | what `v4` writes for the catalogue |
 //! | a call | `call`, `caller`, `settings`, [`cluster`], `token` | the inputs of a handler |
 //! | rows | [`draft`], [`store`], [`keys`] | what one request reads and writes; the rows of a node; every table |
-//! | messages | [`request`], `error`, [`response`], `model`, `login`, `tenant` | requests and responses |
+//! | messages | [`request`], `error`, [`response`], `model`, `login`, `rights`, `tenant` | requests and responses |
 //! | texts | `json`, `document` | parses user input, within limits |
 //!
 //! # Terms
@@ -40,6 +41,8 @@
 //! - With `--name-owners`, an app uses only names that it owns, and sees only its namespace of the
 //!   registry (`names`, called from `node/src/boot/wiring/type_claims.rs`,
 //!   `node/blocks/pubsub/server/src/group_claims.rs` and `dispatch.rs`).
+//! - An enrolled sidecar gets no secret and no data of another namespace (`enrolled/share.rs`), and
+//!   speaks only for its own app (`enrolled/calls.rs`).
 //! - The port of an engine leads only to that engine, even after a client has discovered the nodes
 //!   (`engines/ports.rs`, opened by `node/src/boot/engine_ports.rs`).
 //! - With accounts, no handler of the registry runs before the caller's permission is checked
@@ -59,6 +62,7 @@ mod dispatch;
 mod document;
 pub mod draft;
 mod engines;
+pub mod enrolled;
 pub mod environment;
 mod error;
 mod json;
@@ -74,6 +78,7 @@ pub mod request;
 pub mod response;
 pub mod restore;
 pub mod restore_mark;
+mod rights;
 mod settings;
 pub mod store;
 mod tenant;
@@ -91,6 +96,7 @@ pub use login::LoginResult;
 pub use model::NewDependency;
 pub use request::{RegistryRequest, SidecarCaller, Verb};
 pub use response::{Failure, Handled, HandlerResponse};
+pub use rights::TokenVerdict;
 pub use settings::RegistrySettings;
 pub use store::{RowChange, RowStore};
 pub use tenant::Tenant;

@@ -48,7 +48,7 @@ impl MemoryRegistry {
     /// Turns accounts on. `now` is in seconds since the Unix epoch.
     pub fn with_root(mut self, password: &str, now: i64) -> Self {
         self.settings.accounts = Some(AccountSettings {
-            tokens: TokenSigner::new(&[7; 32]),
+            tokens: Some(TokenSigner::new(&[7; 32])),
         });
         self.write(|draft| create_root(password, now, draft).expect("the password is strong"));
         self

@@ -11,8 +11,9 @@
 //! other app can take it.
 //!
 //! The owners are rows of the registry. So every node has them in memory, backups carry them, and a
-//! service gets its owner in the commit that creates it. Nodes are trusted: each one says which app
-//! it serves, and enforces refusals against that app.
+//! service gets its owner in the commit that creates it. Full members are trusted: each one says
+//! which app it serves, and enforces refusals against that app. The app of an enrolled gateway is
+//! the one in its certificate.
 //!
 //! ```text
 //!   guard      what an app may see and change in the registry, through its sidecar

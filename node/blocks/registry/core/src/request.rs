@@ -1,12 +1,15 @@
 //! A request to the registry, with everything in it that its handler may depend on besides the
 //! rows.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, HeaderValue, USER_AGENT};
 use http::{Method, Uri};
 use percent_encoding::percent_decode_str;
 
 use crate::login::LoginLock;
+use crate::rights::TokenVerdict;
 
 /// The headers by which a request names its domain.
 pub(crate) const DOMAIN_HEADERS: [&str; 2] = ["x-domain-name", "x-tenant-name"];
@@ -59,6 +62,10 @@ pub struct RegistryRequest {
     /// Whether the request comes from a node of the cluster rather than a client, and so needs no
     /// account.
     pub is_internal: bool,
+    /// Whether an enrolled gateway has sent the request to this node.
+    pub is_from_enrolled_gateway: bool,
+    /// What a storage node says about the token. Only an enrolled gateway adds it, for itself.
+    pub token_verdict: Option<Arc<TokenVerdict>>,
     /// The app that calls through its sidecar. It is `None` for other clients, or without
     /// `--name-owners`.
     pub app: Option<SidecarCaller>,
@@ -120,6 +127,8 @@ impl RegistryRequest {
             client: String::new(),
             locks: Vec::new(),
             is_internal: false,
+            is_from_enrolled_gateway: false,
+            token_verdict: None,
             app: None,
             now,
             seed,
@@ -151,10 +160,18 @@ impl RegistryRequest {
             client: String::new(),
             locks: Vec::new(),
             is_internal: true,
+            is_from_enrolled_gateway: false,
+            token_verdict: None,
             app: None,
             now,
             seed: 0,
         }
+    }
+
+    /// Whether the request is exempt from the limits for clients. Those of an enrolled gateway
+    /// never are.
+    pub fn is_trusted(&self) -> bool {
+        self.is_internal && !self.is_from_enrolled_gateway
     }
 
     /// The first value of a query parameter.

@@ -159,7 +159,7 @@ fn mark_key() -> RowKey<RestoreMark> {
 
 /// Returns the key of a row that exists while [`holds_all`] is true, so that a request need not
 /// read the mark.
-fn hold_key() -> RowKey<bool> {
+pub(crate) fn hold_key() -> RowKey<bool> {
     RowKey::new(RegistryTable::Restore, &["hold"])
 }
 

@@ -7,6 +7,7 @@ use callboard_types::RegistryQuotas;
 use callboard_types::Timestamp;
 
 use crate::cluster::EngineCluster;
+use crate::error::{ErrorCode, RegistryError};
 use crate::token::TokenSigner;
 
 /// The operator's registry settings, and the node's view of its cluster.
@@ -41,6 +42,8 @@ pub struct RegistrySettings {
     pub engine_ports: Option<RangeInclusive<u16>>,
     /// The ports of engines that this node cannot open. Another program may be listening there.
     pub closed_engine_ports: BTreeSet<u16>,
+    /// Whether this node is an enrolled gateway, which has only a share of the rows.
+    pub is_enrolled: bool,
     /// The view of the cluster, which the node keeps up to date.
     pub cluster: EngineCluster,
 }
@@ -48,5 +51,17 @@ pub struct RegistrySettings {
 /// The settings that apply while accounts are on.
 #[derive(Debug, Clone)]
 pub struct AccountSettings {
-    pub tokens: TokenSigner,
+    /// The signer of tokens, or `None` on an enrolled gateway, which does not get the secret.
+    pub tokens: Option<TokenSigner>,
+}
+
+impl AccountSettings {
+    /// Returns the signer. An enrolled gateway needs it only if no storage node has checked the
+    /// token of a request.
+    pub(crate) fn signer(&self) -> Result<&TokenSigner, RegistryError> {
+        let detail = "no storage node that checks tokens can be reached";
+        self.tokens
+            .as_ref()
+            .ok_or_else(|| RegistryError::new(ErrorCode::Unavailable, detail))
+    }
 }

@@ -1,5 +1,5 @@
 //! Tokens of accounts: JSON Web Tokens (RFC 7519), signed with HS512 (RFC 7518, section 3.2). Every
-//! node of the cluster can check one by itself.
+//! node but an enrolled gateway can check one by itself.
 
 use callboard_jwt::Hs512Secret;
 use chrono::Duration;
@@ -57,12 +57,21 @@ impl TokenSigner {
 
     /// Verifies a token's signature and expiry, and returns its claims.
     pub fn check(&self, token: &str, now: i64) -> Result<TokenClaims, RegistryError> {
+        self.check_with_expiry(token, now).map(|(claims, _)| claims)
+    }
+
+    /// Verifies a token like [`Self::check`], and also returns its last valid second.
+    pub fn check_with_expiry(
+        &self,
+        token: &str,
+        now: i64,
+    ) -> Result<(TokenClaims, i64), RegistryError> {
         let token = self.0.verify::<ExpiringClaims>(token);
         let token = token
             .map_err(|error| RegistryError::new(ErrorCode::Unauthorized, error.to_string()))?;
 
         if now <= token.exp {
-            Ok(token.claims)
+            Ok((token.claims, token.exp))
         } else {
             Err(RegistryError::new(ErrorCode::TokenExpired, ""))
         }

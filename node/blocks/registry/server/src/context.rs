@@ -12,7 +12,8 @@ use callboard_network::node_client::NodeClient;
 use callboard_os::disk_space::DiskMonitor;
 use callboard_raft::Groups;
 use callboard_registry_core::SidecarCaller;
-use callboard_types::{NodeId, PartitionId};
+use callboard_registry_core::enrolled::EnrolledCaller;
+use callboard_types::{GatewayRole, NodeId, PartitionId};
 use tokio_util::sync::CancellationToken;
 
 /// How long a request waits for a leader, for a replica, or for rows.
@@ -63,11 +64,25 @@ pub struct RegistryContext {
     /// Whether this node has `--name-owners`, which applies even before the cluster has committed
     /// the node's record.
     pub wants_name_owners: bool,
+    /// The role of this node if it is an enrolled gateway, and `None` for a full member.
+    pub enrolled_role: Option<GatewayRole>,
 }
 
 impl RegistryContext {
+    /// Whether names have owners for this node. For an enrolled gateway they always have.
     pub(crate) fn has_name_owners(&self) -> bool {
-        self.wants_name_owners || self.meta.state().has_name_owners()
+        self.wants_name_owners
+            || self.enrolled_role.is_some()
+            || self.meta.state().has_name_owners()
+    }
+
+    /// Returns this node as the replicas see it, if it is an enrolled gateway.
+    pub(crate) fn enrolled_caller(&self) -> Option<EnrolledCaller> {
+        self.enrolled_role.map(|role| EnrolledCaller {
+            node: self.node,
+            role,
+            app: self.app.clone(),
+        })
     }
 
     /// Returns the domain to which this node's app and ingress are confined, or `None` if they use

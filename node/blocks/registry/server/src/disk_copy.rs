@@ -119,7 +119,7 @@ impl DiskCopy {
     }
 }
 
-fn to_registry_row(row: &StoredRow) -> RegistryRow {
+pub fn to_registry_row(row: &StoredRow) -> RegistryRow {
     let key = Bytes::copy_from_slice(row.key());
     let value = Bytes::copy_from_slice(row.value());
     RegistryRow {

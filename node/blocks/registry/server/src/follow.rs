@@ -13,17 +13,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_machine::registry::RegistryCommand;
 use callboard_network::peer::StoredBody;
 use callboard_os::disk_space::DiskMonitor;
 use callboard_proto::calls as wire;
 use callboard_raft::{RegistryReplica, RegistryRow, RegistryUpdate};
 use callboard_registry_core::accounts::switch::{is_switch, load_settings};
+use callboard_registry_core::enrolled::RowShare;
 use callboard_registry_core::store::StoredRow;
 use callboard_registry_core::{RowChange, RowStore};
 use callboard_storage::Error;
 
-use crate::context::{ATTEMPT_DELAY, RegistryContext};
-use crate::disk_copy::DiskCopy;
+use crate::context::{ATTEMPT_DELAY, REQUEST_TIMEOUT, RegistryContext};
+use crate::disk_copy::{DiskCopy, to_registry_row};
 use crate::leader::RegistryLeader;
 use crate::names::NameKeeper;
 use crate::polls::LongPolls;
@@ -311,6 +313,58 @@ pub async fn wait_for_update(
             None
         }
     }
+}
+
+/// Waits for changes like [`wait_for_update`], and returns only those in an enrolled gateway's
+/// share.
+///
+/// A copy is made from the rows in memory. One from the replica's disk would name the keys of other
+/// namespaces as its positions.
+pub async fn wait_for_shared_update(
+    replica: &RegistryReplica,
+    position: &FollowPosition,
+    wait: Duration,
+    disk: &DiskMonitor,
+    (rows, share): (&LocalRows, &RowShare),
+) -> Option<RegistryUpdate> {
+    let (min_index, from) = match &position.copy_from {
+        Some(from) => (position.index.max(1), &from[..]),
+        None => match wait_for_update(replica, position, wait, disk).await? {
+            RegistryUpdate::Entries { entries, upto } => {
+                let entries = shared_entries(&entries, share);
+                return Some(RegistryUpdate::Entries { entries, upto });
+            }
+            RegistryUpdate::Copy { index, .. } => (index, &[][..]),
+        },
+    };
+
+    tokio::time::timeout(REQUEST_TIMEOUT, rows.wait_for_index(min_index))
+        .await
+        .ok()?;
+    let index = rows.index();
+    let (copied, next) = share.copy(&rows.read(), from, UPDATE_BYTES);
+    Some(RegistryUpdate::Copy {
+        index,
+        rows: copied.iter().map(to_registry_row).collect(),
+        next,
+    })
+}
+
+/// Returns the commands that change rows of the share, with only these writes.
+fn shared_entries(
+    entries: &[(u64, Arc<RegistryCommand>)],
+    share: &RowShare,
+) -> Vec<(u64, Arc<RegistryCommand>)> {
+    let to_shared = |(index, command): &(u64, Arc<RegistryCommand>)| {
+        let shared = RegistryCommand {
+            id: 0,
+            checks: Vec::new(),
+            writes: share.filter_writes(&command.writes),
+            response: Bytes::new(),
+        };
+        (!shared.writes.is_empty()).then(|| (*index, Arc::new(shared)))
+    };
+    entries.iter().filter_map(to_shared).collect()
 }
 
 fn warn_unusable_copy(error: &Error) {

@@ -241,6 +241,13 @@ impl ContractLearner {
             return self.fetch_from_own_app(service, deadline).await;
         }
 
+        // An enrolled gateway neither learns of nor describes a service of another namespace.
+        let domain = service.first()?;
+        let meta = self.context.meta.state();
+        if meta.gateway(node).is_some_and(|other| !other.is_in(domain)) {
+            return None;
+        }
+
         let mut request = RegistryRequest::internal(Verb::Get, &PEER_REQUEST_PATH, "", "", 0);
         request.path.extend_from_slice(service);
         let sent_before = false;

@@ -14,8 +14,9 @@
 //!   presence       keeps instances of this node in the registry
 //!   names          claims names for this node's app, and lists those that are refused
 //!   startup        switches accounts on or off, and catches up once
+//!   peers          handles requests from other nodes, and restricts those of enrolled gateways
 //!   requests       handles a request here, or forwards it to the leader
-//!   peers          handles requests from other nodes
+//!   replica_client on an enrolled gateway: has replicas verify tokens, and run some reads
 //!   learner        queries instances and this node's app for their contracts
 //!   leader_client  finds the leader, and retries a request until it responds
 //!   committer      on the leader: runs a request, and commits what it writes
@@ -42,6 +43,9 @@
 //! that lists services and their methods, requests a contract that was never uploaded as if it were
 //! a large row: the key names instances, and `learner.rs` queries them. Instances in pull mode send
 //! no heartbeats, so the leader checks their health (`node/blocks/registry/core/src/v4/probes.rs`).
+//!
+//! An enrolled gateway has only a share of the rows, and may send only some requests
+//! (`node/blocks/registry/core/src/enrolled.rs`).
 //!
 //! # Terms
 //!
@@ -111,6 +115,7 @@ pub mod problems;
 mod readiness;
 mod refusals;
 mod registry;
+mod replica_client;
 mod requests;
 pub mod restore_watch;
 mod rows;

@@ -44,6 +44,7 @@ use crate::polls::LongPolls;
 use crate::presence::{InstanceKeeper, OwnInstance};
 use crate::readiness::Readiness;
 use crate::refusals::failure_response;
+use crate::replica_client::RegistryReplicaClient;
 use crate::requests::RequestRouter;
 use crate::rows::LocalRows;
 use crate::runner::HandlerRunner;
@@ -70,7 +71,10 @@ impl ServiceRegistry {
     pub fn start(context: RegistryContext, settings: RegistrySettings) -> Arc<Self> {
         let context = Arc::new(context);
         let rows = Arc::new(LocalRows::default());
-        let settings = Arc::new(SharedSettings::new(settings));
+        let settings = Arc::new(SharedSettings::new(RegistrySettings {
+            is_enrolled: context.enrolled_role.is_some(),
+            ..settings
+        }));
         let watchers = Arc::new(WatcherTable::default());
         let (dependencies, dependency_writer) = DependencyQueue::new();
         let dependencies = Arc::new(dependencies);
@@ -102,7 +106,7 @@ impl ServiceRegistry {
 
         let learner = Arc::new(ContractLearner::new(context.clone()));
         let router = Arc::new(RequestRouter {
-            learner: learner.clone(),
+            learner,
             is_configuration_open: context.is_configuration_open,
             last_warning: Default::default(),
             settings: settings.clone(),
@@ -112,6 +116,8 @@ impl ServiceRegistry {
             large_rows: LargeRowReader::new(context.clone(), rows.clone()),
             dependencies,
             leader: LeaderClient::new(context.clone(), rows.clone(), committer.clone()),
+            replicas: RegistryReplicaClient::new(context.clone(), rows.clone(), settings.clone()),
+            enrolled: context.enrolled_caller(),
         });
 
         let sockets = Arc::new(SocketServer::new(
@@ -120,7 +126,8 @@ impl ServiceRegistry {
             watchers.clone(),
             router.clone(),
         ));
-        let peers = RegistryPeerService::new(context.clone(), committer, learner);
+        let peers =
+            RegistryPeerService::new(context.clone(), rows.clone(), committer, router.clone());
         let names = Arc::new(NameKeeper::new(
             context.clone(),
             rows.clone(),
@@ -397,12 +404,14 @@ impl ServiceRegistry {
         self.router.settings.change(change);
     }
 
-    /// Registers the handlers for other nodes: for requests to the leader, and for reading rows.
+    /// Registers the handlers for other nodes: for requests to the leader, for reading rows, and
+    /// for verifying tokens.
     pub fn serve_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
         handlers
-            .serve(&self.peers, RegistryPeerService::handle_call)
-            .serve(&self.peers, RegistryPeerService::handle_follow)
-            .serve(&self.peers, RegistryPeerService::handle_read)
+            .serve_from(&self.peers, RegistryPeerService::handle_call)
+            .serve_from(&self.peers, RegistryPeerService::handle_follow)
+            .serve_from(&self.peers, RegistryPeerService::handle_read)
+            .serve(&self.peers, RegistryPeerService::handle_token)
     }
 }
 

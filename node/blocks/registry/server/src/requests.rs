@@ -2,18 +2,22 @@
 //! everything else.
 //!
 //! A read may also need *large rows*, which only replicas store (`large.rs`), or a contract that
-//! must be fetched from the instances of a service (`learner.rs`).
+//! must be fetched from the instances of a service (`learner.rs`). An enrolled gateway has a
+//! replica run the reads for which it lacks the rows (`replica_client.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use callboard_base::clock;
 use callboard_base::held::{BodyOrigin, HeldResponse};
 use callboard_registry_core::contract::ContractQuery;
+use callboard_registry_core::enrolled::{EnrolledCaller, RowShare, needs_replica};
 use callboard_registry_core::kie::track::is_tracked;
 use callboard_registry_core::kie::{is_for_values, reads_default_values};
+use callboard_registry_core::names::through_sidecar;
 use callboard_registry_core::{
-    Failure, HandlerResponse, RegistryRequest, RunsAt, is_for_catalogue, runs_at,
+    Failure, HandlerResponse, RegistryRequest, RegistrySettings, RunsAt, is_for_catalogue, runs_at,
 };
 use http::{HeaderName, StatusCode};
 use parking_lot::Mutex;
@@ -25,7 +29,8 @@ use crate::leader_client::LeaderClient;
 use crate::learner::ContractLearner;
 use crate::polls::LongPolls;
 use crate::readiness::Readiness;
-use crate::refusals::{failure_response, unavailable};
+use crate::refusals::{failure_response, forbidden, unavailable};
+use crate::replica_client::RegistryReplicaClient;
 use crate::runner::HandlerRunner;
 use crate::settings::SharedSettings;
 use crate::wire::seed_for;
@@ -47,6 +52,9 @@ pub struct RequestRouter {
     pub dependencies: Arc<DependencyQueue>,
     pub leader: LeaderClient,
     pub learner: Arc<ContractLearner>,
+    pub replicas: RegistryReplicaClient,
+    /// This node, if it is an enrolled gateway.
+    pub enrolled: Option<EnrolledCaller>,
     /// Whether clients read the configuration values of the domain `default` without an account.
     pub is_configuration_open: bool,
     /// When the last warning about a refused configuration read was logged.
@@ -59,6 +67,15 @@ impl RequestRouter {
     pub async fn dispatch(&self, mut request: RegistryRequest) -> HandlerResponse {
         let id = rand::random();
         request.seed = seed_for(id);
+        if let Some(gateway) = &self.enrolled {
+            // The leader applies the same rules, but does not tell the client its reason.
+            if let Err(reason) = gateway.check(&request) {
+                return forbidden(&request, reason);
+            }
+            if !request.is_internal {
+                request = through_sidecar(request, &gateway.app);
+            }
+        }
         if let Err(reason) = self.readiness.wait(request.is_internal).await {
             return unavailable(&request, reason);
         }
@@ -75,15 +92,13 @@ impl RequestRouter {
             request.is_internal = true;
         }
         if request.query("wait").is_some() {
+            self.replicas.add_token_verdict(&mut request).await;
             request = self.polls.wait_for_change(request).await;
         }
 
-        let wants_latest = request
-            .query("noCache")
-            .is_some_and(|value| value == "1" || value == "true");
         let may_write = runs_at(&request, &self.settings.get()) == RunsAt::Leader;
-        let needs_leader = may_write || wants_latest || is_tracked(&request);
-        let response = if !needs_leader {
+        let response = if !may_write && !is_read_for_leader(&request) {
+            self.replicas.add_token_verdict(&mut request).await;
             let response = self.read_locally(&request).await;
             if self.readiness.is_stale() {
                 response.header(STALE, "true")
@@ -132,7 +147,11 @@ impl RequestRouter {
 
     /// Serves a read from the rows of this node, fetching large rows and contracts as its handler
     /// needs them.
-    async fn read_locally(&self, request: &RegistryRequest) -> HandlerResponse {
+    pub async fn read_locally(&self, request: &RegistryRequest) -> HandlerResponse {
+        if self.enrolled.is_some() && needs_replica(request) {
+            return Box::pin(self.replicas.read(request)).await;
+        }
+
         let mut fetched = FetchedRows::new();
         let mut learned = None;
         for _ in 0..MAX_FETCHES {
@@ -151,6 +170,9 @@ impl RequestRouter {
 
             match drafted.handled {
                 Ok(response) => return response,
+                Err(Failure::NeedsRows(keys)) if !self.may_fetch(&keys) => {
+                    return Box::pin(self.replicas.read(request)).await;
+                }
                 Err(Failure::NeedsRows(keys)) => {
                     if let Some(query) = keys.first().and_then(|key| ContractQuery::from_key(key)) {
                         // Boxed, because the future is large and rare.
@@ -177,6 +199,30 @@ impl RequestRouter {
 
         unavailable(request, "no replica of the registry can be reached")
     }
+
+    /// Whether replicas send these rows to this node.
+    fn may_fetch(&self, keys: &[Bytes]) -> bool {
+        self.enrolled.as_ref().is_none_or(|gateway| {
+            let share = RowShare::new(gateway.role, &gateway.app.namespace);
+            keys.iter().all(|key| share.may_read(key))
+        })
+    }
+}
+
+/// Whether a request is a client's read that any replica can serve from its own rows.
+pub fn is_read_for_any_replica(request: &RegistryRequest, settings: &RegistrySettings) -> bool {
+    // For the catalogue, the asking node has caught up with the leader if that was necessary.
+    !request.is_internal
+        && runs_at(request, settings) == RunsAt::AnyNode
+        && (is_for_catalogue(request) || !is_read_for_leader(request))
+}
+
+/// Whether a read needs the latest rows, or the leader's log of polls.
+fn is_read_for_leader(request: &RegistryRequest) -> bool {
+    let wants_latest = request
+        .query("noCache")
+        .is_some_and(|value| value == "1" || value == "true");
+    wants_latest || is_tracked(request)
 }
 
 /// Counts the body of a response against the memory limit until it is sent.

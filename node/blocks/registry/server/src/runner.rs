@@ -179,7 +179,7 @@ impl HandlerRunner {
     }
 
     fn pool_for(&self, request: &RegistryRequest) -> &ComputePool {
-        if request.is_internal && !reads_default_values(request) {
+        if request.is_trusted() && !reads_default_values(request) {
             self.tasks.compute()
         } else {
             // With open configuration, a client's read of the default values looks internal.

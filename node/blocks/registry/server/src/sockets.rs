@@ -134,8 +134,14 @@ impl SocketServer {
         let permit = self.socket_permits.try_acquire(&registry_request.client);
         let is_internal = false;
         let admitted = match self.router.readiness.wait(is_internal).await {
-            Ok(()) if permit.is_some() => match self.admit(registry_request) {
+            Ok(()) if permit.is_some() => match self.admit(registry_request).await {
                 Ok(admitted) => Some(admitted?),
+                // An enrolled gateway reaches no node that verifies the token.
+                Err(Failure::Response(response))
+                    if self.router.enrolled.is_some() && response.status.is_server_error() =>
+                {
+                    None
+                }
                 Err(failure) => {
                     return Some(failure_response(registry_request, failure).into_response());
                 }
@@ -167,13 +173,16 @@ impl SocketServer {
 
     /// Checks that the caller may open the websocket. Returns `None` if the endpoint has no
     /// websocket.
-    fn admit(&self, request: &RegistryRequest) -> Result<Option<AdmittedSocket>, Failure> {
+    async fn admit(&self, request: &RegistryRequest) -> Result<Option<AdmittedSocket>, Failure> {
         let access_changes = self.watchers.access_changes();
+        let mut request = request.clone();
+        self.router.replicas.add_token_verdict(&mut request).await;
+
         let settings = self.router.settings.get();
         let rows = self.rows.read();
-        let (call, _) = admit(request, &settings, &Draft::new(&rows, &|_| None, 0))?;
+        let (call, _) = admit(&request, &settings, &Draft::new(&rows, &|_| None, 0))?;
 
-        let purpose = SocketPurpose::from_path(call.tenant, &call.path, request);
+        let purpose = SocketPurpose::from_path(call.tenant, &call.path, &request);
         Ok(purpose.map(|purpose| AdmittedSocket {
             purpose,
             request: request.clone(),
@@ -191,7 +200,8 @@ impl SocketServer {
         mut changes: watch::Receiver<()>,
     ) {
         while changes.changed().await.is_ok() {
-            if !matches!(self.admit(request), Ok(Some(current)) if current.access == *access) {
+            let admitted = self.admit(request).await;
+            if !matches!(admitted, Ok(Some(current)) if current.access == *access) {
                 return;
             }
         }

@@ -1,12 +1,26 @@
 //! Converts registry requests and responses to and from the messages between nodes.
 
 use callboard_proto::calls as wire;
-use callboard_registry_core::{HandlerResponse, RegistryRequest, SidecarCaller, Verb};
+use callboard_registry_core::{
+    HandlerResponse, RegistryRequest, SidecarCaller, Verb, is_for_catalogue,
+};
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
+use serde::{Deserialize, Serialize};
 
 /// The id of a request: random, and the same when it is sent again.
 pub type RequestId = u128;
+
+/// Asks a replica for its verdict on the token of a sidecar's client.
+#[derive(Serialize, Deserialize)]
+pub struct VerifyToken {
+    pub token: String,
+    /// When the client sent the token, in seconds since the Unix epoch. The sidecar may choose it,
+    /// because a verdict gives it no rights at any other node.
+    pub now: i64,
+    /// The log index that the replica's rows must have reached.
+    pub index: u64,
+}
 
 /// Derives the random seed of a request, so that a handler generates the same ids when it runs
 /// again.
@@ -14,7 +28,8 @@ pub const fn seed_for(id: RequestId) -> u64 {
     id as u64
 }
 
-/// Encodes a request for the leader, with only the headers that handlers read.
+/// Encodes a request for the leader, with only the headers that handlers read. A request to the
+/// catalogue keeps all of them, because its signature may cover any.
 ///
 /// `sent_before` marks a retry, which may already have been committed.
 pub fn encode_request(
@@ -23,6 +38,7 @@ pub fn encode_request(
     sent_before: bool,
 ) -> wire::RegistryCall {
     let forwarded_headers = callboard_registry_core::request::HEADERS;
+    let may_be_signed = is_for_catalogue(request);
     let encode_pair = |(name, value): &(String, String)| wire::QueryPair {
         name: name.clone(),
         value: value.clone(),
@@ -37,7 +53,7 @@ pub fn encode_request(
             request
                 .headers
                 .iter()
-                .filter(|(name, _)| forwarded_headers.contains(name)),
+                .filter(|(name, _)| may_be_signed || forwarded_headers.contains(name)),
         ),
         body: request.body.clone(),
         client: request.client.clone(),
@@ -70,6 +86,8 @@ pub fn decode_request(call: wire::RegistryCall) -> Option<(RequestId, RegistryRe
         client: call.client,
         locks: Vec::new(),
         is_internal: call.internal,
+        is_from_enrolled_gateway: false,
+        token_verdict: None,
         app: call
             .app
             .map(|wire::CallingApp { namespace, app_id }| SidecarCaller { namespace, app_id }),

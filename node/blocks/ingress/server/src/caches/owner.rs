@@ -12,8 +12,8 @@ use callboard_actors::owner::{EpochCalls, EpochService, Error, OwnedEpoch, Owner
 use callboard_base::clock;
 use callboard_ingress_core::cache::CacheError;
 use callboard_machine::partition::PartitionEffect;
-use callboard_types::ActorKey;
 use callboard_types::bucket::{CACHES_STORE, StateBucket};
+use callboard_types::{ActorKey, GatewayIdentity};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -45,8 +45,14 @@ pub struct ListCacheRemovals {
 }
 
 callboard_network::declare_calls! {
-    "ingress-cache": ChangeCache => Result<(), CacheError>, Error;
-    "ingress-cache-removals": ListCacheRemovals => AgedRemovals, Error;
+    "ingress-cache" from GatewaysIf(changes_own_cache):
+        ChangeCache => Result<(), CacheError>, Error;
+    "ingress-cache-removals" from Ingress: ListCacheRemovals => AgedRemovals, Error;
+}
+
+/// Whether a gateway is an ingress, and the cache is one of its namespace.
+fn changes_own_cache(ChangeCache(bucket, _): &ChangeCache, gateway: &GatewayIdentity) -> bool {
+    gateway.is_ingress() && gateway.is_in(&bucket.namespace)
 }
 
 /// Starts a `CacheOwner` for each epoch in which this node owns a partition.
@@ -159,5 +165,41 @@ impl CacheOwner {
         response
             .await
             .map_err(|_| Error::Unknown("the cache has moved to another node".into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_ingress_core::cache::{CacheEntryId, CacheRemoval};
+    use callboard_types::{GatewayRole, ProofId};
+
+    use super::*;
+
+    #[test]
+    fn only_an_ingress_changes_a_cache_and_only_one_of_its_namespace() {
+        let bucket = CacheBucket {
+            namespace: "edge".to_owned(),
+            environment: "default".to_owned(),
+        };
+        let removal = CacheRemoval::WithChildren(CacheEntryId::ROOT);
+        let change = ChangeCache(bucket, CacheChange::Remove(removal));
+
+        for (role, namespace, is_allowed) in [
+            (GatewayRole::Ingress, "edge", true),
+            (GatewayRole::Ingress, "dev", false),
+            (GatewayRole::Sidecar, "edge", false),
+        ] {
+            let gateway = GatewayIdentity {
+                role,
+                namespace: namespace.to_owned(),
+                app_id: "app".to_owned(),
+                proof: ProofId(1),
+            };
+            assert_eq!(
+                changes_own_cache(&change, &gateway),
+                is_allowed,
+                "{gateway:?}"
+            );
+        }
     }
 }

@@ -6,19 +6,23 @@
 
 use std::collections::BTreeMap;
 
+use http::StatusCode;
+
 use super::access_keys::verify_signer;
 use super::domains::effective_domains;
-use super::model::{AccountRecord, RolePermission, account_key, check_active, permissions};
+use super::model::{AccountRecord, account_key, check_active, permissions};
 use super::scope::{AccessScope, ScopeReach, required_domain};
 use super::signature::RequestSignature;
 use crate::call::Call;
-use crate::caller::{CallerAccess, CallerAccount, ServiceGrant, ServiceLabels};
+use crate::caller::{CallerAccess, ServiceGrant, ServiceLabels};
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::keys::RegistryTable;
 use crate::request::RegistryRequest;
-use crate::response::Failure;
+use crate::response::{Failure, HandlerResponse};
+use crate::rights::{CallerAccount, RolePermission, TokenVerdict};
 use crate::settings::{AccountSettings, RegistrySettings};
+use crate::store::RowStore;
 
 /// The tables that decide what a token allows, or the dedicated port of an engine (a tenant space,
 /// see `engines`).
@@ -42,8 +46,9 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
     let (resource, verb, reach) = match AccessScope::for_request(call.request) {
         AccessScope::Open => return Ok(CallerAccess::default()),
         AccessScope::AnyAccount => {
+            let (caller, _) = authenticate(call.request, settings, draft)?;
             return Ok(CallerAccess {
-                caller: Some(authenticate(call.request, settings, draft)?),
+                caller: Some(caller),
                 grant: ServiceGrant::Nothing,
                 changeable: ServiceGrant::Nothing,
                 namespace: None,
@@ -56,8 +61,7 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
         } => (resource, verb, reach),
     };
 
-    let caller = authenticate(call.request, settings, draft)?;
-    let permissions = permissions(&caller.roles, draft)?;
+    let (caller, permissions) = authenticate(call.request, settings, draft)?;
     let access = CallerAccess {
         caller: Some(caller),
         grant: grant_for(&permissions, resource, &[verb]),
@@ -102,15 +106,65 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
 /// Checks that this cluster has issued `token`, if accounts are on.
 ///
 /// It reads no rows, so it also accepts a revoked token. That is enough to decide whether the node
-/// reads a large body, and a node that is behind refuses no new account.
+/// reads a large body, and a node that is behind refuses no new account. An enrolled gateway
+/// cannot verify the token, and only requires one.
 pub(crate) fn check_issued(
     token: Result<&str, RegistryError>,
     now: i64,
     settings: &RegistrySettings,
 ) -> Result<(), RegistryError> {
-    match &settings.accounts {
-        Some(accounts) => accounts.tokens.check(token?, now).map(drop),
-        None => Ok(()),
+    let Some(accounts) = &settings.accounts else {
+        return Ok(());
+    };
+    match &accounts.tokens {
+        Some(signer) => signer.check(token?, now).map(drop),
+        None => token.map(drop),
+    }
+}
+
+/// Returns the token for which this node needs a [`TokenVerdict`] before it can authorize the
+/// request. Only an enrolled gateway needs one.
+pub fn token_to_verify<'r>(
+    request: &'r RegistryRequest,
+    settings: &RegistrySettings,
+) -> Option<&'r str> {
+    let accounts = settings.accounts.as_ref()?;
+    if accounts.tokens.is_some()
+        || request.is_internal
+        || matches!(AccessScope::for_request(request), AccessScope::Open)
+    {
+        return None;
+    }
+    extract_token(request).ok()
+}
+
+/// Checks a token for an enrolled gateway, as of `now` in seconds since the Unix epoch.
+///
+/// Returns `None` if accounts are off, or a row cannot be read.
+pub fn verify_token(
+    token: &str,
+    now: i64,
+    settings: &RegistrySettings,
+    rows: &RowStore,
+) -> Option<TokenVerdict> {
+    let settings = settings.accounts.as_ref()?;
+    let draft = Draft::new(rows, &|_| None, 0);
+    let verdict = token_owner(token, now, settings, &draft).and_then(|(owner, expires_at)| {
+        let (account, permissions) = rights_of(owner, &draft)?;
+        Ok(TokenVerdict::Valid {
+            account,
+            permissions,
+            expires_at,
+        })
+    });
+
+    match verdict {
+        Ok(verdict) => Some(verdict),
+        Err(Failure::Response(response)) => Some(TokenVerdict::Refused {
+            status: response.status.as_u16(),
+            body: String::from_utf8_lossy(&response.body).into_owned(),
+        }),
+        Err(Failure::NeedsRows(_) | Failure::Corrupt(_)) => None,
     }
 }
 
@@ -183,39 +237,76 @@ fn grant_for(permissions: &[RolePermission], resource: &str, verbs: &[&str]) -> 
     }
 }
 
-/// Identifies the calling account from the request's token or signature.
+/// Identifies the calling account from the request's token or signature. Also returns the
+/// permissions of its roles.
 fn authenticate(
     request: &RegistryRequest,
     settings: &AccountSettings,
     draft: &Draft<'_>,
-) -> Result<CallerAccount, Failure> {
+) -> Result<(CallerAccount, Vec<RolePermission>), Failure> {
+    if let Some(verdict) = &request.token_verdict {
+        return apply_verdict(verdict, request.now);
+    }
+
     // Only the catalogue, below `/pop`, accepts signatures.
     let may_sign =
         request.path.first().is_some_and(|root| root == "pop") && bare_token(request).is_none();
     let account = if may_sign && let Some(signature) = RequestSignature::from_request(request)? {
         verify_signer(&signature, draft)?
     } else {
-        token_owner(request, settings, draft)?
+        token_owner(extract_token(request)?, request.now, settings, draft)?.0
     };
+    rights_of(account, draft)
+}
+
+/// Returns the account and the permissions in a verdict, which may be older than `now`.
+fn apply_verdict(
+    verdict: &TokenVerdict,
+    now: i64,
+) -> Result<(CallerAccount, Vec<RolePermission>), Failure> {
+    match verdict {
+        TokenVerdict::Valid { expires_at, .. } if now > *expires_at => {
+            Err(RegistryError::new(ErrorCode::TokenExpired, "").into())
+        }
+        TokenVerdict::Valid {
+            account,
+            permissions,
+            ..
+        } => Ok((account.clone(), permissions.clone())),
+        TokenVerdict::Refused { status, body } => {
+            Err(Failure::Response(Box::new(HandlerResponse {
+                status: StatusCode::from_u16(*status).unwrap_or(StatusCode::UNAUTHORIZED),
+                ..HandlerResponse::json_text(body.clone())
+            })))
+        }
+    }
+}
+
+/// Returns an account as a caller, with the permissions of its roles. Refuses an inactive one.
+fn rights_of(
+    account: AccountRecord,
+    draft: &Draft<'_>,
+) -> Result<(CallerAccount, Vec<RolePermission>), Failure> {
     check_active(&account)?;
 
+    let permissions = permissions(&account.roles, draft)?;
     let domains = effective_domains(&account);
-    Ok(CallerAccount {
+    let caller = CallerAccount {
         name: account.name,
         roles: account.roles,
         domains,
-    })
+    };
+    Ok((caller, permissions))
 }
 
-/// Verifies the request's token, and returns the account that it was issued to.
+/// Verifies a token. Returns the account that it was issued to, and its last valid second.
 fn token_owner(
-    request: &RegistryRequest,
+    token: &str,
+    now: i64,
     settings: &AccountSettings,
     draft: &Draft<'_>,
-) -> Result<AccountRecord, Failure> {
-    let claims = settings
-        .tokens
-        .check(extract_token(request)?, request.now)?;
+) -> Result<(AccountRecord, i64), Failure> {
+    let (claims, expires_at) = settings.signer()?.check_with_expiry(token, now)?;
     let account = draft
         .peek(&account_key(&claims.account))?
         .filter(|account| account.id == claims.id);
@@ -231,7 +322,7 @@ fn token_owner(
         )
         .into());
     }
-    Ok(account)
+    Ok((account, expires_at))
 }
 
 /// Returns a token sent without a scheme. Clients of the engine API and of the catalogue send it
@@ -266,7 +357,7 @@ pub(crate) fn extract_token(request: &RegistryRequest) -> Result<&str, RegistryE
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::accounts::model::PermittedResource;
+    use crate::rights::PermittedResource;
     use crate::v4::watch::is_frame_visible;
 
     fn permission(kind: &str, labels: &[(&str, &str)], verb: &str) -> RolePermission {

@@ -32,7 +32,7 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let id = format!("{}.{}", account.name, draft.new_id());
     // The id is public, and reveals the seed of this request. So the secret must not come from the
     // seed alone.
-    let secret = settings.tokens.derive_secret(&id);
+    let secret = settings.signer()?.derive_secret(&id);
     let key = AccountAccessKey {
         id,
         secret,

@@ -1,12 +1,11 @@
 //! The account and the roles that every registry with accounts has.
 
-use super::model::{
-    AccountRecord, PermittedResource, RolePermission, RoleRecord, account_key, role_key,
-};
+use super::model::{AccountRecord, RoleRecord, account_key, role_key};
 use super::password;
 use crate::caller::ALL_DOMAINS;
 use crate::draft::Draft;
 use crate::response::Failure;
+use crate::rights::{PermittedResource, RolePermission};
 
 /// The account that has every permission. It cannot be changed or deleted.
 pub const ROOT: &str = "root";

@@ -54,7 +54,7 @@ pub fn sign_in(
         id,
         stamp,
     };
-    Ok(settings.tokens.sign(claims, lifetime, call.request.now))
+    Ok(settings.signer()?.sign(claims, lifetime, call.request.now))
 }
 
 /// Returns the account if the password is correct and the client is not locked out. Reports the

@@ -1,7 +1,5 @@
 //! The stored and API representations of accounts and roles, and their request bodies.
 
-use std::collections::BTreeMap;
-
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +10,7 @@ use crate::error::{ErrorCode, RegistryError};
 use crate::json;
 use crate::keys::{RegistryTable, RowKey};
 use crate::response::Failure;
+use crate::rights::RolePermission;
 
 /// The maximum size of a request body, in bytes.
 const MAX_BODY: usize = 64 * 1024;
@@ -120,25 +119,6 @@ pub struct RoleRecord {
     pub perms: Vec<RolePermission>,
     pub create_time: String,
     pub update_time: String,
-}
-
-/// Allows these verbs on these resources.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RolePermission {
-    pub resources: Vec<PermittedResource>,
-    /// `get`, `create`, `update`, `delete`, or `*` for all.
-    pub verbs: Vec<String>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct PermittedResource {
-    #[serde(rename = "type")]
-    pub kind: String,
-    /// The labels that a service must all have. If empty, every resource of the type matches.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub labels: BTreeMap<String, String>,
 }
 
 pub fn all_accounts() -> RowKey<AccountRecord> {

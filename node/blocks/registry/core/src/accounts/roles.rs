@@ -3,13 +3,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::built_in::{ADMIN, DEVELOPER};
-use super::model::{
-    self, MAX_NAME, RolePermission, RoleRecord, all_accounts, all_roles, permissions, role_key,
-};
+use super::model::{self, MAX_NAME, RoleRecord, all_accounts, all_roles, permissions, role_key};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::response::{Failure, Handled, HandlerResponse};
+use crate::rights::RolePermission;
 use crate::v4::validate;
 
 #[derive(Default, Deserialize)]

@@ -5,13 +5,13 @@ use serde::{Deserialize, Serialize};
 
 use super::built_in::create_root;
 use crate::call::{Call, Route, RunsAt};
-use crate::draft::Draft;
+use crate::draft::{Draft, read};
 use crate::error::RegistryError;
 use crate::keys::{RegistryTable, RowKey};
 use crate::request::{RegistryRequest, Verb};
-use crate::response::{Failure, Handled, HandlerResponse};
+use crate::response::{Handled, HandlerResponse};
 use crate::settings::AccountSettings;
-use crate::store::RowStore;
+use crate::store::{RowStore, StoredRow};
 use crate::token::TokenSigner;
 
 const PATH: [&str; 2] = ["internal", "accounts"];
@@ -20,6 +20,9 @@ pub(crate) const ROUTES: &[Route] = &[
     (Verb::Put, RunsAt::Leader, put),
     (Verb::Delete, RunsAt::Leader, delete),
 ];
+
+/// The value that an enrolled sidecar gets in place of the secret.
+pub(crate) const WITHHELD_SECRET: &[u8] = b"null";
 
 #[derive(Serialize, Deserialize)]
 struct SwitchBody {
@@ -67,6 +70,21 @@ fn secret_key() -> RowKey<String> {
     RowKey::new(RegistryTable::TokenSecret, &[])
 }
 
+/// Returns the key of the marker that tells an enrolled sidecar of a change of accounts or roles.
+pub(crate) fn access_change_key() -> RowKey<()> {
+    RowKey::new(RegistryTable::TokenSecret, &["change"])
+}
+
+/// Returns a number that changes on an enrolled sidecar whenever a token may get another verdict.
+pub fn access_revision(rows: &RowStore) -> u64 {
+    [secret_key().bytes(), access_change_key().bytes()]
+        .into_iter()
+        .filter_map(|key| rows.get(key))
+        .map(StoredRow::revision)
+        .max()
+        .unwrap_or_default()
+}
+
 /// Whether a change of this row switches accounts on or off.
 pub fn is_switch(key: &[u8]) -> bool {
     key == &**secret_key().bytes()
@@ -74,10 +92,10 @@ pub fn is_switch(key: &[u8]) -> bool {
 
 /// Loads the account settings, or returns `None` if accounts are off.
 pub fn load_settings(rows: &RowStore) -> Option<AccountSettings> {
-    let secret: Result<Option<String>, Failure> =
-        Draft::new(rows, &|_| None, 0).peek(&secret_key());
+    let row = rows.get(secret_key().bytes())?;
+    let secret: Option<String> = read(row.value()).ok()?;
     Some(AccountSettings {
-        tokens: TokenSigner::new(secret.ok()??.as_bytes()),
+        tokens: secret.map(|secret| TokenSigner::new(secret.as_bytes())),
     })
 }
 

@@ -30,6 +30,7 @@ use crate::kie::error::{KieError, KieErrorCode};
 use crate::model::MicroService;
 use crate::request::{DOMAIN_HEADERS, RegistryRequest, SidecarCaller, Verb};
 use crate::response::{Failure, Handled, HandlerResponse};
+use crate::tenant::Tenant;
 use crate::v4::center;
 use crate::v4::services::{has_id_of_another, parse_create_body};
 
@@ -98,7 +99,7 @@ pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>
     let response = handled?;
 
     let mut names = changed_names(call, &renewed, draft)?;
-    names.extend(created_names(call)?);
+    names.extend(created_names(call, app)?);
     claim(call, app, &names, draft)?;
     check_usage(call, app, draft)?;
     check_values(call, app, draft)?;
@@ -150,16 +151,14 @@ fn changed_names(
     let service_keys = written
         .chain(renewed)
         .filter(|key| is_service_row(key) && !is_cleanup(key));
-    // The third part of each key is the service id.
-    let service_ids: BTreeSet<String> = service_keys
-        .filter_map(|key| decode_parts(key).into_iter().nth(2))
+    // Each key begins with the domain, the project and the id of its service.
+    let services: BTreeSet<[String; 3]> = service_keys
+        .filter_map(|key| decode_parts(key).first_chunk().cloned())
         .collect();
 
     let mut names = BTreeSet::new();
-    for key in service_ids
-        .iter()
-        .map(|service_id| call.tenant.service(service_id))
-    {
+    for [domain, project, service_id] in services {
+        let key = Tenant { domain, project }.service(&service_id);
         let service: Option<MicroService> = match draft.stored().get(key.bytes()) {
             Some(stored) => Some(read(stored.value())?),
             None => draft.peek(&key)?,
@@ -171,7 +170,7 @@ fn changed_names(
 
 /// Returns the names in a request that creates a service. If the service exists, the request writes
 /// no row, but its names must still be checked.
-fn created_names(call: &Call<'_>) -> Result<Vec<String>, Failure> {
+fn created_names(call: &Call<'_>, app: &SidecarCaller) -> Result<Vec<String>, Failure> {
     if call.request.verb != Some(Verb::Post) || call.path != ["microservices"] {
         return Ok(Vec::new());
     }
@@ -182,7 +181,14 @@ fn created_names(call: &Call<'_>) -> Result<Vec<String>, Failure> {
             "the registry may give this serviceId to another service: leave it out",
         ));
     }
-    Ok(names_in(&service).collect())
+
+    // An internal request needs no account, so a gateway gets only its own app's name with it.
+    let names: Vec<String> = names_in(&service).collect();
+    let needs_own_name = call.request.is_internal && call.request.is_from_enrolled_gateway;
+    if needs_own_name && names.iter().any(|name| *name != app.app_id) {
+        return Err(forbidden("an enrolled gateway registers only its own app"));
+    }
+    Ok(names)
 }
 
 /// Claims service names for the app, and fails at the first one that is refused.
@@ -225,7 +231,7 @@ fn claim(
     Ok(())
 }
 
-/// Refuses a request that adds to the services of an app beyond its limits. The node's own
+/// Refuses a request that adds to the services of an app beyond its limits. A full member's own
 /// registration always passes.
 fn check_usage(call: &Call<'_>, app: &SidecarCaller, draft: &mut Draft<'_>) -> Result<(), Failure> {
     let rows = draft.stored();
@@ -239,7 +245,7 @@ fn check_usage(call: &Call<'_>, app: &SidecarCaller, draft: &mut Draft<'_>) -> R
             grown.push((key, value));
         }
     }
-    if grown.is_empty() || call.request.is_internal {
+    if grown.is_empty() || call.request.is_trusted() {
         return Ok(());
     }
 

@@ -99,16 +99,22 @@ pub(crate) fn is_shared(
 
 /// Returns the version and id of each shared service with this name or alias, or `None` if the name
 /// is not shared.
+///
+/// An enrolled gateway does not have their rows, and fails with [`Failure::NeedsRows`].
 pub(crate) fn shared_versions(
     settings: &RegistrySettings,
     [app_id, name]: [&str; 2],
     draft: &Draft<'_>,
 ) -> Result<Option<Vec<(String, String)>>, Failure> {
-    if (app_id, name) == (APP, NAME) {
-        return versions_anywhere(NAME, draft).map(Some);
-    }
-    if app_id != APP || !settings.shared_services.contains(name) {
+    if app_id != APP || (name != NAME && !settings.shared_services.contains(name)) {
         return Ok(None);
+    }
+    if settings.is_enrolled {
+        let versions = registry_tenant().versions_of_name(ENVIRONMENT, APP, name);
+        return Err(Failure::NeedsRows(vec![versions.bytes().clone()]));
+    }
+    if name == NAME {
+        return versions_anywhere(NAME, draft).map(Some);
     }
 
     // ServiceComb's own server looks only in production. But most services name no environment, so

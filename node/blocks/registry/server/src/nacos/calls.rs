@@ -78,7 +78,7 @@ impl NacosConnection {
             NacosRequest::Subscribe(operation, name, interests) => {
                 let session = self.wait_for_session().await?;
                 // Subscribe before reading, so that no change is missed in between.
-                session.subscribe(&interests, login)?;
+                session.subscribe(&interests, login).await?;
                 let fields = run(&session, operation, name).await?;
                 // A client that has reconnected ignores this response and waits for a push, so it
                 // gets one even without a change.

@@ -63,7 +63,7 @@ impl NacosHttpApi {
         };
 
         call.token = self.logins.lock().token(&credentials);
-        let admitted = self.parts.admit(&call.request(original));
+        let admitted = self.parts.admit(call.request(original)).await;
         if admitted.is_err_and(|response| response.status == StatusCode::UNAUTHORIZED) {
             let response = self
                 .parts
@@ -82,7 +82,8 @@ impl NacosHttpApi {
         request: RegistryRequest,
     ) -> Result<HandlerResponse, NacosRefusal> {
         let deadline = clock::runtime() + call.wait;
-        let domain = self.parts.admit(&request).map_err(|response| *response)?;
+        let admitted = self.parts.admit(request.clone()).await;
+        let domain = admitted.map_err(|response| *response)?;
 
         // Subscribe before comparing, so that no change is missed in between.
         let pending = Arc::new(PendingPushes::default());

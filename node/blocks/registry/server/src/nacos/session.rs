@@ -61,16 +61,21 @@ impl SessionParts {
     }
 
     /// Checks that the caller may make the request, and returns its domain.
-    pub fn admit(&self, request: &RegistryRequest) -> Result<String, Box<HandlerResponse>> {
+    pub async fn admit(
+        &self,
+        mut request: RegistryRequest,
+    ) -> Result<String, Box<HandlerResponse>> {
+        self.router.replicas.add_token_verdict(&mut request).await;
+
         let settings = self.router.settings.get();
         let no_large_rows = |_: &Bytes| None;
         match admit(
-            request,
+            &request,
             &settings,
             &Draft::new(&self.rows.read(), &no_large_rows, 0),
         ) {
             Ok((call, _)) => Ok(call.tenant.domain),
-            Err(failure) => Err(Box::new(failure_response(request, failure))),
+            Err(failure) => Err(Box::new(failure_response(&request, failure))),
         }
     }
 
@@ -178,7 +183,7 @@ impl NacosSession {
     }
 
     /// Adds subscriptions, if the client may read the first one. The others need the same right.
-    pub fn subscribe(
+    pub async fn subscribe(
         &self,
         interests: &[NacosInterest],
         login: &NacosLogin,
@@ -187,7 +192,7 @@ impl NacosSession {
         else {
             return Ok(());
         };
-        let domain = self.admit(&read_operation, name, login)?;
+        let domain = self.admit(&read_operation, name, login).await?;
 
         let mut holdings = self.holdings.lock();
         holdings.login = login.clone();
@@ -237,15 +242,16 @@ impl NacosSession {
     }
 
     /// Checks that the client may run the operation, and returns its domain.
-    pub fn admit(
+    pub async fn admit(
         &self,
         operation: &NacosOperation,
         name: &NacosName,
         login: &NacosLogin,
     ) -> Result<String, NacosRefusal> {
         let request = self.build_request(operation, name, login);
-        self.parts
-            .admit(&request)
+        // Boxed, because the future would otherwise be part of the task of every stream.
+        Box::pin(self.parts.admit(request))
+            .await
             .map_err(|response| (*response).into())
     }
 

@@ -95,6 +95,7 @@ impl SessionStream<'_> {
             for name in session.services() {
                 if session
                     .admit(&NacosOperation::Register, &name, &session.login())
+                    .await
                     .is_err()
                 {
                     return;
@@ -123,6 +124,7 @@ impl SessionStream<'_> {
         let login = self.session.login();
         self.session
             .admit(&read, name, &login)
+            .await
             .map_err(|_| SessionEnd::Dismissed)?;
 
         let message = match interest {
