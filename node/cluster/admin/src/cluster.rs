@@ -22,6 +22,7 @@ pub use self::services::{
     ServiceInstanceRow, ServiceLabel, ServiceSchemaRow, ServicesAnswer,
 };
 use crate::body::LongOperation;
+use crate::enrolment::ListedIdentity;
 
 /// The address of the queried node's console, and a ticket to log in to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -212,6 +213,12 @@ pub struct NodeTally {
     pub storage: usize,
     /// Nodes that hold no replicas.
     pub gateways: usize,
+    /// Gateways that have enrolled, and so have none of the cluster's keys.
+    #[serde(default)]
+    pub enrolled: usize,
+    /// Enrolled gateways whose proofs are revoked.
+    #[serde(default)]
+    pub revoked: usize,
     /// Nodes that run.
     pub up: usize,
     /// Nodes that run, and are drained or about to stop.
@@ -266,6 +273,9 @@ pub struct ListedNode {
     pub address: String,
     /// Whether the node holds replicas.
     pub role: ListedNodeRole,
+    /// The proven identity of an enrolled gateway. Absent for a full member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub enrolled: Option<ListedIdentity>,
     /// Whether the node is up, leaving or down.
     pub state: ListedNodeState,
     /// Whether this is the queried node.
@@ -284,6 +294,18 @@ pub struct ListedNode {
     pub version: Option<String>,
     /// The disk status, or `None` if the node did not respond or holds no replicas.
     pub disk: Option<ListedNodeDisk>,
+}
+
+impl ListedNode {
+    /// Describes the role for people: `storage`, `gateway`, `enrolled sidecar`, `revoked ingress`.
+    pub fn role_text(&self) -> String {
+        match (&self.enrolled, self.role) {
+            (Some(identity), _) if identity.revoked => format!("revoked {}", identity.role),
+            (Some(identity), _) => format!("enrolled {}", identity.role),
+            (None, ListedNodeRole::Storage) => "storage".to_owned(),
+            (None, ListedNodeRole::Gateway) => "gateway".to_owned(),
+        }
+    }
 }
 
 /// Whether a node holds replicas.

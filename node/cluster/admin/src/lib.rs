@@ -1,6 +1,6 @@
 //! The contract of the cluster API, below `/cluster/v1/`. The node, the commands and the console
-//! share it. It does no I/O. `apps`, `calls`, `cluster`, `data`, `restore`, `stats`, `topics`,
-//! `upgrade` and `workflows` have the response types, by subject.
+//! share it. It does no I/O. `apps`, `calls`, `cluster`, `data`, `enrolment`, `restore`, `stats`,
+//! `topics`, `upgrade` and `workflows` have the response types, by subject.
 //!
 //! Each route has a type in [`requests`] with its parameters, and a line in the table of
 //! `routes.rs` with its method, path, right, body and response. [`AdminRoute`], [`AdminRequest`]
@@ -36,6 +36,7 @@ pub mod calls;
 pub mod client;
 pub mod cluster;
 pub mod data;
+pub mod enrolment;
 pub mod parameters;
 pub mod requests;
 pub mod restore;

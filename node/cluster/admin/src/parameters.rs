@@ -135,6 +135,8 @@ bounded! {
     WaitSeconds(u64): 0..=3_600, 300;
     /// The period of statistics, in seconds.
     StatsSeconds(u64): 10..=300, 60;
+    /// The lifetime of an enrolment token, in seconds.
+    TokenSeconds(u32): 1..=315_360_000, 31_536_000;
 }
 
 /// Returns the name in a segment such as `{name}`.

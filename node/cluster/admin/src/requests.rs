@@ -10,7 +10,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::parameters::{
-    AcceptedLoss, NodeParameter, NotableKind, PageLimit, StatsSeconds, WaitSeconds,
+    AcceptedLoss, NodeParameter, NotableKind, PageLimit, StatsSeconds, TokenSeconds, WaitSeconds,
 };
 
 /// Adds the derives and attributes that all request types need. `#[serde(flatten)]` does not work
@@ -133,6 +133,40 @@ requests! {
 
     /// Reads the OpenAPI description of this API.
     pub struct GetOpenapi {}
+}
+
+requests! {
+    /// Lists the enrolment tokens, the enrolled gateways and the revoked proofs.
+    pub struct ListEnrolments {}
+
+    /// Makes a token with which the gateways of one app enrol.
+    #[derive(Default)]
+    pub struct CreateEnrolmentToken {
+        /// The namespace of the app.
+        pub namespace: String,
+        /// The id of the app.
+        pub app: String,
+        /// Whether the gateways get the role of an ingress, and not that of a sidecar.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub ingress: bool,
+        /// For how long gateways get certificates with the token.
+        #[serde(default)]
+        pub seconds: TokenSeconds,
+    }
+
+    /// Revokes proofs, and ends the links of their gateways. Give `node`, or `proof`, or
+    /// `namespace` with `app`.
+    #[derive(Default)]
+    pub struct RevokeProofs {
+        /// Selects the proof of the enrolled gateway with this id.
+        pub node: Option<NodeParameter>,
+        /// Selects the proof with this id.
+        pub proof: Option<String>,
+        /// The namespace of `app`.
+        pub namespace: Option<String>,
+        /// Selects the tokens of this app, and the proofs of its registered gateways.
+        pub app: Option<String>,
+    }
 }
 
 requests! {
@@ -906,11 +940,11 @@ requests! {
 }
 
 requests! {
-    /// Lists the bundles that the queried node serves.
+    /// Lists the bundles that the queried node serves, or else an enrolled ingress.
     pub struct ListProxies {}
 
-    /// Records the next request that the queried node gets for a proxy. If none comes, the response
-    /// is 404.
+    /// Records the next request that the queried node or an enrolled ingress gets for a proxy. If
+    /// none comes, the response is 404.
     #[derive(Default)]
     pub struct TraceProxy {
         /// The name of the proxy.

@@ -12,8 +12,8 @@ use serde_json::Value;
 use crate::body::{Binary, BodyFormat, InvalidBody, Json, JsonLike, JsonOr202, NoBody, Utf8Text};
 use crate::parameters::{self, InvalidParameter, placeholder};
 use crate::{
-    apps::*, calls::*, cluster::*, data::*, requests::*, restore::*, stats::*, topics::*,
-    upgrade::*, workflows::*,
+    apps::*, calls::*, cluster::*, data::*, enrolment::*, requests::*, restore::*, stats::*,
+    topics::*, upgrade::*, workflows::*,
 };
 
 /// The prefix of all paths.
@@ -52,6 +52,11 @@ macro_rules! routes {
             /// Returns the right that a caller needs.
             pub const fn right(self) -> AdminRight {
                 match self { $($(Self::$name => AdminRight::$right,)*)* }
+            }
+
+            /// Returns the names of the parameters.
+            pub fn parameter_names(self) -> &'static [&'static str] {
+                match self { $($(Self::$name => parameters::field_names::<$name>(),)*)* }
             }
 
             /// Returns the rules that a node applies to the route's requests.
@@ -102,6 +107,13 @@ routes! {
         RotateTokens: POST "tokens", Change, NoBody => NoBody;
         GetConsole: GET "console", Read, NoBody => Json<ConsoleEntry>;
         GetOpenapi: GET "openapi.json", Read, NoBody => JsonLike<Value>;
+    }
+    "enrolment" {
+        ListEnrolments: GET "enrolment", Read, NoBody => Json<EnrolmentList>;
+        CreateEnrolmentToken: POST "enrolment/tokens", Change, NoBody => Json<CreatedToken>,
+            refuses_empty = true;
+        RevokeProofs: POST "enrolment/revoke", Change, NoBody => Json<RevocationOutcome>,
+            refuses_empty = true;
     }
     "actors" {
         ListActors: GET "actors", Read, NoBody => Json<StoredActorPage>, held_by_restore = true;
@@ -351,8 +363,7 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
     ///
     /// A parameter is unknown, repeated, missing or not valid. The status for that is 400.
     fn decode(segments: &[&str], query: &str) -> Result<Self, InvalidParameter> {
-        let names = parameters::field_names::<Self>();
-        let values = checked_parameters(Self::ROUTE, names, segments, query)?;
+        let values = checked_parameters(Self::ROUTE, segments, query)?;
         parameters::deserialize(&values)
     }
 
@@ -397,12 +408,11 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
 /// not generic, so that it is not compiled again for each route.
 fn checked_parameters(
     route: AdminRoute,
-    names: &[&'static str],
     segments: &[&str],
     query: &str,
 ) -> Result<BTreeMap<String, String>, InvalidParameter> {
     let rules = route.rules();
-    let mut values = parameters::collect(route.path(), names, segments, query)?;
+    let mut values = parameters::collect(route.path(), route.parameter_names(), segments, query)?;
 
     if rules.refuses_empty
         && let Some((name, _)) = values.iter().find(|(_, value)| value.is_empty())

@@ -9,10 +9,12 @@ use callboard_dapr::pubsub::subscription::TopicSubscription;
 use callboard_network::peer::PeerHandlers;
 use callboard_pubsub_server::subscriber::Subscriber;
 use callboard_resources::{LiveResources, Resources};
+use callboard_types::GatewayIdentity;
 use callboard_util::human::ellipsize;
 use serde::{Deserialize, Serialize};
 
 use crate::operations::metadata;
+use crate::operator_queries::OperatorQuery;
 
 /// The maximum number of Components that one node reports.
 const MAX_COMPONENTS: usize = 1_000;
@@ -26,13 +28,28 @@ const MAX_TEXT_CHARS: usize = 400;
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AppNameQuery;
 
-callboard_network::declare_calls! { "app-name": AppNameQuery => Option<[String; 2]>; }
+callboard_network::declare_calls! { "app-name" from Members: AppNameQuery => Option<[String; 2]>; }
+
+impl OperatorQuery for AppNameQuery {
+    fn restrict_response(names: Self::Response, gateway: &GatewayIdentity) -> Self::Response {
+        names.filter(|[app_id, namespace]| gateway.is_app(namespace, app_id))
+    }
+}
 
 /// A query for the inventory of the app with this id. Nodes of other apps respond with `None`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AppInventoryQuery(pub String);
 
-callboard_network::declare_calls! { "app-inventory": AppInventoryQuery => Option<AppInventory>; }
+callboard_network::declare_calls! {
+    "app-inventory" from Members: AppInventoryQuery => Option<AppInventory>;
+}
+
+/// Among the enrolled gateways, only those with the queried app id are asked.
+impl OperatorQuery for AppInventoryQuery {
+    fn restrict_response(inventory: Self::Response, gateway: &GatewayIdentity) -> Self::Response {
+        inventory.filter(|inventory| gateway.is_in(&inventory.namespace))
+    }
+}
 
 /// The Components and subscriptions of one app instance. The `nodes` of its lines are empty, for
 /// the caller to fill in.
@@ -141,5 +158,42 @@ fn subscription_line(
         targets,
         dead_letter_topic: subscription.dead_letter_topic.clone(),
         nodes: Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_types::{GatewayRole, ProofId};
+
+    use super::*;
+
+    #[test]
+    fn a_gateway_describes_only_its_own_app() {
+        let gateway = GatewayIdentity {
+            role: GatewayRole::Sidecar,
+            namespace: "dev".to_owned(),
+            app_id: "blog".to_owned(),
+            proof: ProofId(1),
+        };
+
+        for (names, is_own) in [
+            (["blog", "dev"], true),
+            (["blog", "prod"], false),
+            (["bank", "dev"], false),
+        ] {
+            let response = Some(names.map(str::to_owned));
+            let kept = AppNameQuery::restrict_response(response, &gateway);
+            assert_eq!(kept.is_some(), is_own, "{names:?}");
+        }
+
+        for (namespace, is_own) in [("dev", true), ("prod", false)] {
+            let inventory = AppInventory {
+                namespace: namespace.to_owned(),
+                components: Vec::new(),
+                subscriptions: Vec::new(),
+            };
+            let kept = AppInventoryQuery::restrict_response(Some(inventory), &gateway);
+            assert_eq!(kept.is_some(), is_own, "{namespace}");
+        }
     }
 }

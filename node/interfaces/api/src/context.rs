@@ -12,6 +12,7 @@ use callboard_cluster::shared_store::SharedStore;
 use callboard_config::Config;
 use callboard_handler::{HandlerContext, NodePhase};
 use callboard_ingress_server::Ingress;
+use callboard_ingress_server::admin::ProxyQueryService;
 use callboard_os::listeners::BoundPorts;
 use callboard_pubsub_server::Pubsub;
 use callboard_registry_server::ServiceRegistry;
@@ -37,6 +38,8 @@ pub struct BuildingBlocks {
     pub registry: Arc<ServiceRegistry>,
     /// This node's part in backups.
     pub backup: NodeBackup,
+    /// Serves the queries of other nodes about this node's API proxies.
+    pub proxy_queries: ProxyQueryService,
 }
 
 /// A node that is a member of its cluster. The node's own handlers and tasks share one.

@@ -8,11 +8,12 @@
 //! token.
 //!
 //! `admin` serves the cluster API, `console` and `console_gateway` the web console, `registry` the
-//! service registry, and `health` and `metadata` Dapr's routes of these names. `cors`, `pipeline`
-//! (the user's middleware Components) and `spans` are parts of `middleware`. `forwarding` finds the
-//! requests that go to a daprd.
+//! service registry, and `health` and `metadata` Dapr's routes of these names. `audit`, `cors`,
+//! `pipeline` (the user's middleware Components) and `spans` are parts of `middleware`.
+//! `forwarding` finds the requests that go to a daprd.
 
 pub mod admin;
+mod audit;
 pub mod console;
 mod console_gateway;
 mod cors;

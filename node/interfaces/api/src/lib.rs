@@ -10,7 +10,8 @@
 //! - `rights`: which token may use a route.
 //! - `operations`: metadata and shutdown, for both protocols.
 //! - `statistics`, `app_inventory`: the queries that the cluster API sends to all nodes, and their
-//!   responses.
+//!   responses. `operator_queries` limits what enrolled gateways read and say in them.
+//! - `http/audit.rs`: the audit log of changes.
 //! - `context`: the parts of the node.
 //! - `metrics`: counts responses.
 //!
@@ -28,6 +29,9 @@
 //! - A route is used only with its right, by the console too; all nodes require the operator's
 //!   token if one does (`rights.rs`, `ApiRoute::right`; `node/cluster/server/src/operators.rs`;
 //!   `node/interfaces/console/src/guard.rs`).
+//! - An enrolled gateway serves no route of operators, and no console (`http/middleware.rs`,
+//!   `authorize`; `http/console_gateway.rs`).
+//! - Each change that an operator requests is in the audit log before it begins (`http/audit.rs`).
 //! - Every route and method of a block's Dapr API needs the right of an app. The block cannot
 //!   choose another one (`http/route.rs`, `ApiRoute::Block`; `grpc.rs`, `handle_admitted`).
 
@@ -49,6 +53,7 @@ mod logins;
 mod metrics;
 pub mod node_metrics;
 mod operations;
+mod operator_queries;
 mod rights;
 pub mod startup_responder;
 pub mod statistics;

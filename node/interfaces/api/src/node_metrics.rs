@@ -49,7 +49,10 @@ pub fn register(metrics: &Metrics, node: &Arc<NodeContext>, apis: &Arc<DaprApis>
 
         let links = link_metrics(node.cluster.joined.local.peers.counters());
         let gossip = gossip_metrics(&node.cluster.gossip);
-        let certificate = certificate_metrics(node.cluster.joined.local.peers.secured().as_ref());
+        let certificate = certificate_metrics(
+            node.cluster.joined.local.peers.secured().as_ref(),
+            node.config.enrolled_role(),
+        );
         [
             store_and_block_metrics(&node, &apis),
             node_gauges(&node),

@@ -10,6 +10,8 @@
 //! If the cluster requires no tokens ([`callboard_cluster::operators`]), every caller may do
 //! everything. A token is sent as `dapr-api-token`. Those of operators may also be sent as
 //! `Authorization: Bearer`, or as the password of `Authorization: Basic` with any user name.
+//!
+//! An enrolled gateway cannot check the tokens of operators, so it refuses their routes to all.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -34,6 +36,16 @@ pub enum RouteRight {
     Read,
     /// Only an operator.
     Change,
+}
+
+impl RouteRight {
+    /// Whether only operators and readers have this right.
+    pub const fn is_for_operators(self) -> bool {
+        match self {
+            Self::Read | Self::Change => true,
+            Self::Anyone | Self::Member | Self::App => false,
+        }
+    }
 }
 
 /// Why a request is refused.

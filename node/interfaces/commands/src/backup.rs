@@ -105,7 +105,7 @@ async fn clients(context: &ClientContext<'_>) -> anyhow::Result<Vec<OperatorClie
     let running = context.running_nodes();
     let others = running
         .iter()
-        .filter(|node| status.name.as_ref() == Some(&node.cluster));
+        .filter(|node| !node.is_enrolled && status.name.as_ref() == Some(&node.cluster));
     let others = others
         .filter_map(|node| ApiEndpoint::parse(&node.http_address).ok())
         .filter(|other| *other != first.endpoint);

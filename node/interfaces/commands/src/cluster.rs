@@ -154,7 +154,7 @@ pub async fn actors(
             let known_types = if known_types.is_empty() {
                 "none".to_owned()
             } else {
-                Vec::from_iter(known_types).join(", ")
+                table::printable(&Vec::from_iter(known_types).join(", "))
             };
             bail!(
                 "there are no actors of type {requested_type}; types in this cluster: {known_types}"

@@ -14,9 +14,9 @@ use crate::context::{ClientContext, NodeSelector, ReportArgs};
 use crate::operate::NodeOperation;
 use crate::services::RegistryListArgs;
 use crate::{
-    backup, backups, calls, cluster, console, growth, import, invoke, local, names, operate,
-    proxies, publish, recover, restore, schedules, services, settings, token, top, topics, upgrade,
-    workflows,
+    backup, backups, calls, cluster, console, enrolment, growth, import, invoke, local, names,
+    operate, proxies, publish, recover, restore, schedules, services, settings, token, top, topics,
+    upgrade, workflows,
 };
 
 /// A command that talks to a running node, or reads the list of this machine's nodes.
@@ -101,8 +101,12 @@ pub enum ClientCommand {
     /// Deploy, list, check and trace API proxies of the HTTP ingress
     #[command(subcommand)]
     Proxies(proxies::ProxyCommand),
-    /// Print the join token, or the token of operators or of readers
+    /// Print the join token, or the token of operators or of readers; make one for an app
     Token(token::TokenArgs),
+    /// List enrolment tokens, enrolled gateways and revoked proofs
+    Enrolments(ReportArgs),
+    /// Throw enrolled gateways out, and refuse their proofs from now on
+    Revoke(enrolment::RevokeArgs),
     /// Give the registry's account root a new password, from CALLBOARD_REGISTRY_ROOT_PASSWORD or
     /// standard input
     ResetRootPassword(NodeSelector),
@@ -199,6 +203,8 @@ impl ClientCommand {
                 services::reset_root_password(&context.with_node(node), out).await
             }
             Self::Token(args) => token::run(context, args, out).await,
+            Self::Enrolments(args) => enrolment::list(context, args, out).await,
+            Self::Revoke(args) => enrolment::revoke(context, args, out).await,
             Self::State(StateCommand::Get(args)) => cluster::state_get(context, args, out).await,
             Self::State(StateCommand::Export(args)) => {
                 cluster::state_export(context, args, out).await

@@ -5,6 +5,9 @@
 //! that was chosen. For a command about the cluster any of its nodes on this machine is chosen. For
 //! a command about a node itself, the user must choose if there are several.
 //!
+//! An *enrolled gateway* is trusted with one app only. It serves the Dapr API, but no cluster API,
+//! and never gets the operator's token.
+//!
 //! A node's *realm* says which user runs it, and whether its data is ephemeral. A command stays in
 //! one realm.
 
@@ -192,12 +195,19 @@ impl<'a> ClientContext<'a> {
                     }
                 }
             }
-            Some(_) | None => self.endpoint(),
+            Some(_) | None => self.dapr_endpoint(),
         }
     }
 
-    /// Chooses the node for the command. Prints a message if the user did not name it.
+    /// Chooses the node for requests with the operator's token, like [`Self::dapr_endpoint`].
     pub fn endpoint(&self) -> anyhow::Result<ApiEndpoint> {
+        let endpoint = self.dapr_endpoint()?;
+        ensure_full_member(&endpoint, &self.running_nodes())?;
+        Ok(endpoint)
+    }
+
+    /// Chooses the node for requests of the Dapr API. Prints a message if the user did not name it.
+    pub fn dapr_endpoint(&self) -> anyhow::Result<ApiEndpoint> {
         let running = self.running_nodes();
         let chosen = choose_node(
             &self.selector,
@@ -333,8 +343,21 @@ fn choose_node(
     }
 }
 
-/// Chooses the first of `candidates` if they all share a cluster and the command concerns that
-/// cluster.
+/// Fails if an enrolled gateway of this machine listens at `endpoint`.
+fn ensure_full_member(endpoint: &ApiEndpoint, running: &[RunningNode]) -> anyhow::Result<()> {
+    let is_enrolled = running.iter().any(|node| node.is_enrolled)
+        && local_tokens::node_at(endpoint, running).is_some_and(|node| node.is_enrolled);
+    ensure!(
+        !is_enrolled,
+        "{} is an enrolled gateway, which must not get the token of an operator. Name a storage \
+         node with --address",
+        endpoint.url()
+    );
+    Ok(())
+}
+
+/// Chooses one of `candidates` if they all share a cluster and the command concerns that cluster.
+/// That is the first one, but enrolled gateways come last.
 fn choose_any_in_cluster(
     candidates: &[RunningNode],
     scope: CommandScope,
@@ -342,7 +365,7 @@ fn choose_any_in_cluster(
     if scope != CommandScope::Cluster {
         return None;
     }
-    let first = candidates.first()?;
+    let first = candidates.iter().min_by_key(|node| node.is_enrolled)?;
     if !candidates
         .iter()
         .all(|other| other.shares_cluster_with(first))

@@ -6,10 +6,10 @@
 
 use std::io::Write;
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use callboard_admin::AdminRequest;
 use callboard_admin::client::AdminClient;
-use callboard_admin::cluster::{ListedNode, ListedNodeState, ReplicasAnswer};
+use callboard_admin::cluster::ReplicasAnswer;
 use callboard_admin::requests::{
     GetReplicas, GetStatus, ListNodes, RemoveNode, SetReplicas, SplitPartitions,
 };
@@ -17,6 +17,7 @@ use clap::{Args, Subcommand};
 use http::StatusCode;
 
 use crate::context::{ClientContext, OutputForm, ReportArgs};
+use crate::node_lookup::find_dead_node;
 use crate::operate::{self, MAX_ATTEMPTS, RETRY_DELAY, WAIT_SECONDS};
 use crate::operator_client::ClusterApiError;
 use crate::table;
@@ -120,7 +121,7 @@ pub async fn remove(
 ) -> anyhow::Result<u8> {
     let context = &context.with_node(args.report.node);
     let nodes = context.request(ListNodes::default()).await?.nodes;
-    let id = find_node_id(&nodes, &args.dead)?;
+    let id = find_dead_node(&nodes, &args.dead)?.id.clone();
     let request = RemoveNode {
         node: id.clone().try_into()?,
         wait: WAIT_SECONDS,
@@ -150,39 +151,6 @@ pub async fn remove(
         out,
     )
     .await
-}
-
-/// Finds the id of the node whose id, name or address is `query`.
-///
-/// A replacement may have the same name or address, so a node that is down takes precedence.
-fn find_node_id(nodes: &[ListedNode], query: &str) -> anyhow::Result<String> {
-    let is_match = |node: &ListedNode| {
-        node.id == query
-            || node.name == query
-            || node.address == query
-            || node.name.split('@').next() == Some(query)
-    };
-    let mut matches: Vec<_> = nodes.iter().filter(|node| is_match(node)).collect();
-    if matches
-        .iter()
-        .any(|node| node.state == ListedNodeState::Down)
-    {
-        matches.retain(|node| node.state == ListedNodeState::Down);
-    }
-
-    match matches.as_slice() {
-        [] => bail!("the cluster has no node {query}; `callboard nodes` lists them"),
-        [node] => Ok(node.id.clone()),
-        several => {
-            let descriptions = several
-                .iter()
-                .map(|node| format!("{} at {}", node.id, node.address));
-            bail!(
-                "{query} names several nodes; give the id of one: {}",
-                descriptions.collect::<Vec<_>>().join(", ")
-            )
-        }
-    }
 }
 
 pub async fn replicas(
@@ -317,39 +285,6 @@ async fn print_result(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_node_is_found_by_id_name_or_address_and_a_dead_one_comes_before_its_replacement() {
-        use ListedNodeState::{Down, Up};
-        let node = |id: u8, name: &str, state| ListedNode {
-            id: id.to_string(),
-            name: name.to_owned(),
-            address: format!("h:{id}"),
-            state,
-            ..ListedNode::default()
-        };
-        let nodes = [
-            node(1, "a", Up),
-            node(2, "a", Down),
-            node(3, "b", Down),
-            node(4, "b", Down),
-        ];
-        for (word, id) in [("a", "2"), ("1", "1"), ("h:4", "4")] {
-            assert_eq!(find_node_id(&nodes, word).unwrap(), id);
-        }
-        assert!(
-            find_node_id(&nodes, "b")
-                .unwrap_err()
-                .to_string()
-                .ends_with("3 at h:3, 4 at h:4")
-        );
-        assert!(
-            find_node_id(&nodes, "c")
-                .unwrap_err()
-                .to_string()
-                .contains("no node c")
-        );
-    }
 
     #[test]
     fn the_answer_says_when_there_are_too_few_nodes_for_the_copies() {

@@ -9,7 +9,8 @@
 //! Most modules are one command or a family of them, and `command` shows which. The others are
 //! shared: `context` and `local_tokens` choose the node and the token; `client`, `tls`,
 //! `operator_client` and `paging` send the requests; `table`, `terminal` and `progress_line` print;
-//! `loader` and `store_layout` write rows for `import` and `restore`.
+//! `node_lookup` finds a node by its name; `loader` and `store_layout` write rows for `import` and
+//! `restore`.
 //!
 //! # Terms
 //!
@@ -26,6 +27,7 @@ mod cluster;
 mod command;
 mod console;
 mod context;
+mod enrolment;
 pub mod error_text;
 pub mod fuzzing;
 mod growth;
@@ -36,6 +38,7 @@ mod loader;
 mod local;
 mod local_tokens;
 mod names;
+mod node_lookup;
 mod operate;
 mod operator_client;
 mod paging;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{
-    DepartureAnswer, ListedGroup, ListedNode, ListedNodeRole, ListedNodeState, ListedProblem,
-    ListedTransfer, NodeTally, StatusAnswer,
+    DepartureAnswer, ListedGroup, ListedNode, ListedNodeState, ListedProblem, ListedTransfer,
+    NodeTally, StatusAnswer,
 };
 use callboard_admin::parameters::WaitSeconds;
 use callboard_admin::requests::{DrainNode, GetStatus, LeaveCluster, ListNodes, ListPartitions};
@@ -81,7 +81,7 @@ pub async fn status(
     }
 
     for line in lines {
-        writeln!(out, "{line}")?;
+        writeln!(out, "{}", table::printable(&line))?;
     }
     print_problems(&response.problems, out)?;
     Ok(0)
@@ -208,7 +208,7 @@ pub async fn partitions(
         writeln!(
             out,
             "\nUp, but without an answer: {}",
-            unresponsive.join(", ")
+            table::printable(&unresponsive.join(", "))
         )?;
     }
     Ok(0)
@@ -351,10 +351,17 @@ fn status_lines(status: &StatusAnswer) -> Vec<String> {
     let NodeTally {
         storage,
         gateways,
+        enrolled,
+        revoked,
         up,
         leaving,
         down,
     } = status.nodes;
+    let enrolment = match (enrolled, revoked) {
+        (0, _) => String::new(),
+        (_, 0) => format!(" ({enrolled} enrolled)"),
+        (_, _) => format!(" ({enrolled} enrolled, {revoked} of them revoked)"),
+    };
     let splits = partitions
         .splitting_to
         .map(|target| format!("; splitting into {target}"))
@@ -370,7 +377,7 @@ fn status_lines(status: &StatusAnswer) -> Vec<String> {
         format!("Answered by {} ({}), version {version}", node.name, node.id),
         format!(
             "Nodes       {up} up, {leaving} leaving, {down} down; storage {storage}, gateways \
-             {gateways}"
+             {gateways}{enrolment}"
         ),
         format!(
             "Partitions  {}, {owned} with an owner; {moves} groups moving{splits}",
@@ -454,10 +461,7 @@ fn node_row(node: ListedNode) -> Vec<String> {
         ListedNodeState::Leaving => "leaving",
         ListedNodeState::Down => "down",
     };
-    let role = match node.role {
-        ListedNodeRole::Storage => "storage",
-        ListedNodeRole::Gateway => "gateway",
-    };
+    let role = node.role_text();
     let app = node.app.map(|app| {
         if app.healthy {
             app.id
@@ -470,7 +474,7 @@ fn node_row(node: ListedNode) -> Vec<String> {
         format!("{}{mark}", node.name),
         node.id,
         state.to_owned(),
-        role.to_owned(),
+        role,
         node.zone,
         node.address,
         app.unwrap_or_default(),

@@ -64,7 +64,7 @@ pub enum ProxyCommand {
         #[arg(long, value_name = "FILE", value_parser = PathBuf::from_str)]
         environment: Option<PathBuf>,
     },
-    /// Show the steps of the next request that a node gets for a proxy
+    /// Show the steps of the next request that a node or an enrolled ingress gets for a proxy
     Trace {
         /// Name of the proxy
         name: String,
@@ -225,6 +225,10 @@ async fn list(
              another one."
         )?;
         return Ok(0);
+    }
+
+    if let Some(name) = &response.ingress {
+        writeln!(out, "At the enrolled ingress {}:", table::printable(name))?;
     }
 
     let row = |proxy: DeployedProxyRow| {
@@ -523,7 +527,10 @@ async fn trace(
         writeln!(
             out,
             "{:>6} ms  {} / {}{skipped}, {} ms",
-            step.begun, step.flow, step.step, step.took
+            step.begun,
+            table::printable(&step.flow),
+            table::printable(&step.step),
+            step.took
         )?;
         for (variables, sign) in [(&step.read, "<"), (&step.written, ">")] {
             for variable in variables {

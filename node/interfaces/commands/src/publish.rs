@@ -73,7 +73,7 @@ pub async fn run(
         address: args.address,
     });
     let response = context
-        .endpoint()?
+        .dapr_endpoint()?
         .fetch(request.with_api_token(context.api_token()))
         .await?;
 

@@ -14,7 +14,7 @@ use callboard_admin::requests::{GetStatus, RecoverCluster};
 use clap::Args;
 
 use crate::context::{ClientContext, OutputForm, ReportArgs};
-use crate::table::{optional, print_json};
+use crate::table::{optional, print_json, printable};
 
 /// The interval between status checks while the cluster restarts.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -49,7 +49,7 @@ pub async fn run(
         }
         OutputForm::Table => {
             for line in report_lines(&response) {
-                writeln!(out, "{line}")?;
+                writeln!(out, "{}", printable(&line))?;
             }
         }
     }

@@ -106,9 +106,12 @@ impl ConsoleServer {
     }
 
     async fn respond(&self, mut head: Parts, body: Body) -> Response<Body> {
-        let refusal = self.guard.refusal(self.client, &mut head);
+        let site_refusal = self.guard.refusal(self.client, &mut head);
+        let refusal = site_refusal
+            .map(|refusal| refusal.to_string())
+            .or_else(|| self.backend.refusal().map(str::to_owned));
         let mut response = match (refusal, self.parse_visit(&head)) {
-            (Some(refusal), _) => text(StatusCode::FORBIDDEN, refusal.to_string()),
+            (Some(refusal), _) => text(StatusCode::FORBIDDEN, refusal),
             (None, None) => text(StatusCode::BAD_REQUEST, "the query has an invalid escape"),
             (None, Some(visit)) if head.method == Method::GET || head.method == Method::HEAD => {
                 handle_get(visit, &head.headers).await
@@ -121,6 +124,12 @@ impl ConsoleServer {
                 "the console takes GET and POST",
             ),
         };
+
+        let status = response.status();
+        let is_refused = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+        if head.method == Method::POST && is_refused {
+            self.backend.audit_refused_form(self.client, &head, status);
+        }
 
         for (name, value) in HEADERS {
             response

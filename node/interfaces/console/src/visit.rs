@@ -12,6 +12,7 @@ use callboard_admin::parameters::InvalidParameter;
 use callboard_admin::{AdminRight, EncodedRequest};
 use callboard_base::clock;
 use callboard_http::body::Body;
+use http::request::Parts;
 use http::{HeaderMap, Request, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -41,6 +42,12 @@ pub trait ConsoleBackend: Send + Sync + 'static {
     /// Handles a request under `/cluster/v1/` with the rights of its token or session, as if
     /// `client` had sent it.
     fn send(&self, client: IpAddr, request: Request<Body>) -> BackendResponse<'_>;
+
+    /// Returns why this node serves no console, or `None` if it does.
+    fn refusal(&self) -> Option<&str>;
+
+    /// Writes a refused form or login to the audit log.
+    fn audit_refused_form(&self, client: IpAddr, head: &Parts, status: StatusCode);
 
     /// Exchanges a token or the ticket of a login link for a session. Returns `None` if the secret
     /// is invalid.

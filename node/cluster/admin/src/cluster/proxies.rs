@@ -5,13 +5,16 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The proxies that the queried node's ingress serves.
+/// The proxies that the queried node serves or, if it has no ingress port, an enrolled ingress.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ProxiesAnswer {
+    /// The name of the enrolled ingress whose port and proxies these are, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ingress: Option<String>,
     /// The ingress port, or `None` if the node has none.
     pub port: Option<u16>,
-    /// The environment that the node serves.
+    /// The environment of the queried node.
     pub environment: String,
     /// The deployed bundles.
     pub proxies: Vec<DeployedProxyRow>,

@@ -39,6 +39,7 @@ use crate::apis::DaprApis;
 use crate::context::NodeContext;
 
 mod apps;
+mod enrolment;
 mod import;
 mod names;
 mod operate;
@@ -137,6 +138,9 @@ fn dispatch<'a>(
             console::entry(node, request, role)
         }),
         AdminRoute::GetOpenapi => call.run(node, openapi),
+        AdminRoute::ListEnrolments => call.run(node, enrolment::list),
+        AdminRoute::CreateEnrolmentToken => call.run(node, enrolment::create_token),
+        AdminRoute::RevokeProofs => call.run(node, enrolment::revoke),
         AdminRoute::ListActors => call.run(actors, lists::actors),
         AdminRoute::GetActor => call.run(actors, stored::actor),
         AdminRoute::DeleteActor => call.run(actors, stored::delete),

@@ -14,9 +14,11 @@ use callboard_console::{BackendResponse, ConsoleBackend};
 use callboard_http::body::Body;
 use callboard_machine::meta::OperatorSecret;
 use http::header::AUTHORIZATION;
-use http::{HeaderValue, Request};
+use http::request::Parts;
+use http::{HeaderValue, Request, StatusCode};
 
 use super::HttpApiInner;
+use super::audit::{AuditedPort, RequestedChange};
 use crate::logins::{SESSION_PREFIX, SESSION_SECONDS, sign_session, verify_session};
 use crate::rights::{constant_time_eq, credentials};
 
@@ -58,6 +60,15 @@ impl ConsoleBackend for ConsoleGateway {
                     inner.dispatch(routed, client, request)
                 }),
         )
+    }
+
+    fn refusal(&self) -> Option<&str> {
+        self.0.middleware.operator_refusal
+    }
+
+    fn audit_refused_form(&self, client: IpAddr, head: &Parts, status: StatusCode) {
+        RequestedChange::new(head, &[], client, AuditedPort::Console)
+            .refuse(status, &self.0.middleware.refusal_log);
     }
 
     fn log_in(&self, credential: &str) -> Option<String> {

@@ -30,6 +30,7 @@ use callboard_resources::api::ApiProtocol;
 use callboard_resources::middleware::PipelineRun;
 use callboard_telemetry::metrics::calls::HttpCall;
 use callboard_telemetry::traces::export;
+use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_telemetry::traces::span::Span;
 use callboard_telemetry::traces::spec::ApiLoggingSpec;
 use callboard_util::Instant;
@@ -37,13 +38,18 @@ use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 
+use super::audit::{AuditedPort, RequestedChange, RunningChange};
 use super::cors::{CorsPolicy, CorsVerdict};
-use super::route::{self, AdminPath, ApiRoute};
+use super::route::{self, ApiRoute};
 use super::{console, pipeline, spans};
 use crate::admission::{ApiLog, RequestAdmission, overloaded};
 use crate::classes;
 use crate::metrics::ApiMetrics;
-use crate::rights::{AccessDenied, RouteRight, claimed_user};
+use crate::rights::{AccessDenied, RouteRight};
+
+/// Why an enrolled gateway refuses operators.
+const ENROLLED_REFUSAL: &str = "this node is an enrolled gateway, which must not get the tokens of \
+                                operators: use a storage node";
 
 pub(super) struct ApiMiddleware {
     pub admission: Arc<RequestAdmission>,
@@ -52,6 +58,10 @@ pub(super) struct ApiMiddleware {
     pub sites: Arc<SiteRules>,
     /// The port to which a browser that requests `/` is redirected.
     pub console_port: Option<u16>,
+    /// Why this node serves no operators, or `None` if it does.
+    pub operator_refusal: Option<&'static str>,
+    /// Limits the lines of the audit log about refused changes.
+    pub refusal_log: RepeatedLine,
 }
 
 impl ApiMiddleware {
@@ -65,6 +75,8 @@ impl ApiMiddleware {
             cors,
             sites,
             console_port: None,
+            operator_refusal: config.enrolled_role().map(|_| ENROLLED_REFUSAL),
+            refusal_log: RepeatedLine::new(),
         }
     }
 
@@ -133,6 +145,7 @@ impl ApiMiddleware {
             log,
         };
 
+        let change = RequestedChange::for_route(&routed, &head, client, AuditedPort::Api);
         let link = link_use(&routed, &head);
         let refusal = match (&slot, self.sites.refusal(client, &head, link)) {
             (None, _) => Some(overloaded().into_response()),
@@ -143,6 +156,7 @@ impl ApiMiddleware {
             span: None,
             trace: None,
             cors: None,
+            change: None,
             record,
             slot,
             _memory: memory,
@@ -151,8 +165,9 @@ impl ApiMiddleware {
         let mut request = Request::from_parts(head, body);
         let checked = match refusal {
             Some(refusal) => Err(Box::new(refusal)),
-            None => self.check_admitted(&mut exchange, &mut request, client, &routed),
+            None => self.check_admitted(&mut exchange, &mut request, &routed),
         };
+        exchange.change = change.and_then(|change| self.audit(change, &checked, &request));
         (exchange, checked.map(|()| (routed, request, pipeline_run)))
     }
 
@@ -193,29 +208,51 @@ impl ApiMiddleware {
         let Some(_slot) = self.admission.admit(class(&routed)) else {
             return overloaded().into_response();
         };
+        let change = RequestedChange::for_route(&routed, &head, client, AuditedPort::Console);
         let mut request = Request::from_parts(head, body);
-        if let Err(refusal) = self.authorize(&routed, client, &mut request) {
+        let checked = self.authorize(&routed, &mut request);
+        let change = change.and_then(|change| self.audit(change, &checked, &request));
+        if let Err(refusal) = checked {
             return *refusal;
         }
 
-        pipeline::finish(pipeline_run, routed, request, dispatch).await
+        let response = pipeline::finish(pipeline_run, routed, request, dispatch).await;
+        if let Some(change) = change {
+            change.finish(response.status());
+        }
+        response
     }
 
-    /// Checks that the caller may use the route, and logs a change of the cluster with its caller.
+    /// Writes to the audit log whether a change has passed the checks. Returns it if it has.
+    fn audit(
+        &self,
+        change: Box<RequestedChange>,
+        checked: &Result<(), Box<Response<Body>>>,
+        request: &Request<Body>,
+    ) -> Option<RunningChange> {
+        match checked {
+            Ok(()) => Some(change.accept(request.extensions().get::<OperatorRole>().copied())),
+            Err(refusal) => {
+                change.refuse(refusal.status(), &self.refusal_log);
+                None
+            }
+        }
+    }
+
+    /// Checks that the caller may use the route, and adds the role of an operator to the request.
     fn authorize(
         &self,
         routed: &Result<ApiRoute, RouteError>,
-        client: IpAddr,
         request: &mut Request<Body>,
     ) -> Result<(), Box<Response<Body>>> {
         let right = routed
             .as_ref()
             .map_or(RouteRight::App, |route| route.right(request.method()));
-        let user = if right == RouteRight::Change {
-            claimed_user(request.headers())
-        } else {
-            None
-        };
+        if let Some(reason) = self.operator_refusal
+            && right.is_for_operators()
+        {
+            return Err(Box::new(text(StatusCode::FORBIDDEN, reason)));
+        }
 
         let role = self
             .admission
@@ -234,25 +271,6 @@ impl ApiMiddleware {
             return Err(Box::new(text(StatusCode::FORBIDDEN, message)));
         }
         let role = role.map_err(|denied| Box::new(refusal(right, denied)))?;
-
-        let is_audited = match routed {
-            Ok(ApiRoute::Admin(AdminPath {
-                route: Ok(route), ..
-            })) => route.rules().audited,
-            Ok(_) | Err(_) => right == RouteRight::Change && request.method() != Method::GET,
-        };
-        if is_audited {
-            let token = role.map_or("none", OperatorRole::name);
-            let request_line = format!("{} {}", request.method(), request.uri());
-            tracing::info!(
-                target: "audit",
-                token,
-                user,
-                %client,
-                request = request_line,
-                "an operator asks for a change"
-            );
-        }
 
         if let Some(role) = role {
             request.extensions_mut().insert(role);
@@ -283,7 +301,6 @@ impl ApiMiddleware {
         &self,
         exchange: &mut ApiExchange,
         request: &mut Request<Body>,
-        client: IpAddr,
         routed: &Result<ApiRoute, RouteError>,
     ) -> Result<(), Box<Response<Body>>> {
         let trace = accept_trace(request.headers_mut(), is_health_check(routed));
@@ -307,7 +324,7 @@ impl ApiMiddleware {
             .as_ref()
             .map(|cors| cors.check(request))
             .transpose()?;
-        self.authorize(routed, client, request)
+        self.authorize(routed, request)
     }
 }
 
@@ -323,6 +340,7 @@ struct ApiExchange {
     span: Option<Span>,
     trace: Option<TraceContext>,
     cors: Option<CorsVerdict>,
+    change: Option<RunningChange>,
     record: HttpRequestRecord,
     slot: Option<OpenGuard>,
     /// Counts the request body against the node's memory limit until the response begins.
@@ -337,11 +355,15 @@ impl ApiExchange {
             span,
             trace,
             cors,
+            change,
             mut record,
             slot,
             ..
         } = self;
 
+        if let Some(change) = change {
+            change.finish(response.status());
+        }
         if let Some(cors) = cors {
             cors.add_headers(response.headers_mut());
         }

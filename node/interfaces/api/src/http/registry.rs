@@ -64,7 +64,7 @@ impl RegistryApi {
         config: &Config,
     ) -> Self {
         let clients = FairShares::new(config.limits.requests);
-        let audience = if config.is_sidecar() {
+        let audience = if config.is_sidecar() || config.enrolled_role().is_some() {
             RegistryAudience::OwnApp
         } else {
             RegistryAudience::Clients

@@ -8,6 +8,7 @@ use callboard_network::gossip::GossipHandle;
 use callboard_network::mtls::{RenewalCounters, SecuredLinks};
 use callboard_network::peer::LinkCounts;
 use callboard_telemetry::metrics::{computed, computed_with_labels};
+use callboard_types::GatewayRole;
 use prometheus::proto::MetricFamily;
 use prometheus::proto::MetricType::{COUNTER, GAUGE};
 
@@ -117,7 +118,10 @@ pub(super) fn link_metrics(count: LinkCounts) -> Vec<MetricFamily> {
 }
 
 /// Returns the metrics of the node's own certificate. Without encrypted links there is none.
-pub(super) fn certificate_metrics(secured: Option<&SecuredLinks>) -> Vec<MetricFamily> {
+pub(super) fn certificate_metrics(
+    secured: Option<&SecuredLinks>,
+    enrolled_role: Option<GatewayRole>,
+) -> Vec<MetricFamily> {
     let counter = |name: &str, help: &str, count: fn(&RenewalCounters) -> u64| {
         let count = secured.map(|secured| ([], count(secured.renewals()) as f64));
         computed_with_labels(
@@ -135,7 +139,11 @@ pub(super) fn certificate_metrics(secured: Option<&SecuredLinks>) -> Vec<MetricF
             .expires_at(clock::wall())
             .map_or(0, |end| end.as_micros())
     };
-    let expires_at = secured.map(|secured| ([], expires_at(secured) as f64 / 1e6));
+    // The certificate of an enrolled gateway always expires within a day, so the alert on this
+    // metric would always fire. Such a gateway reports a failed renewal as a problem.
+    let expires_at = secured
+        .filter(|_| enrolled_role.is_none())
+        .map(|secured| ([], expires_at(secured) as f64 / 1e6));
     let expiry_help =
         "When the certificate of this node's links expires, in Unix time; 0 if it is not valid.";
 

@@ -13,6 +13,7 @@ fn node(app_id: &str, name: &str, port: u16) -> RunningNode {
         namespace: "default".into(),
         cluster: "default".into(),
         standalone: false,
+        is_enrolled: false,
         pid: 1,
         started_ticks: 1,
         created: 1,
@@ -176,5 +177,31 @@ fn two_services_count_as_one_cluster_only_if_its_id_is_the_same() {
             &running,
         );
         assert_eq!(chosen.is_ok(), is_chosen, "{other_cluster:?}");
+    }
+}
+
+#[test]
+fn an_enrolled_gateway_is_chosen_last_and_gets_no_request_of_an_operator() {
+    let gateway = RunningNode {
+        is_enrolled: true,
+        ..node("blog", "blog", 3500)
+    };
+    let running = [gateway, node("storage", "storage", 3501)];
+    let choose = |selector: NodeSelector, port_from_env, running: &[RunningNode]| {
+        let chosen = choose_node(&selector, CommandScope::Cluster, port_from_env, running)?;
+        ensure_full_member(&chosen.endpoint, running).map(|()| chosen.endpoint.authority)
+    };
+
+    let chosen = choose(NodeSelector::default(), None, &running);
+    assert_eq!(chosen.unwrap(), "127.0.0.1:3501");
+
+    for refused in [
+        choose(NodeSelector::default(), None, &running[..1]),
+        choose(NodeSelector::default(), Some("3500"), &running),
+        choose(selector("app-id", "blog"), None, &running),
+        choose(selector("address", "127.0.0.1:3500"), None, &running),
+    ] {
+        let error = refused.unwrap_err().to_string();
+        assert!(error.contains("is an enrolled gateway"), "{error}");
     }
 }

@@ -203,10 +203,11 @@ fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) ->
     ]);
     for node in sorted.into_iter().take(MAX_NODE_ROWS) {
         let is_storage = node.role == ListedNodeRole::Storage;
+        let role = node.role_text();
         let remarks = [
             node.address.as_str(),
             node.zone.as_str(),
-            if is_storage { "" } else { "gateway" },
+            if is_storage { "" } else { role.as_str() },
         ];
         let remarks: Vec<&str> = remarks
             .into_iter()

@@ -17,6 +17,11 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
     let response = visit.request(ListProxies {}).await;
     let lead = match &response {
         Ok(ProxiesAnswer {
+            ingress: Some(name),
+            port: Some(port),
+            ..
+        }) => format!("What the enrolled ingress {name} serves on port {port}."),
+        Ok(ProxiesAnswer {
             port: Some(port),
             environment,
             ..
@@ -74,7 +79,7 @@ pub fn page(visit: &PageVisit) -> ConsolePage {
         .form(&request, "Trace the next request")
         .primary()
         .with_output();
-    let hint = "press the button, then send a request to this node within 30 seconds";
+    let hint = "press the button, then send a request to the proxy within 30 seconds";
 
     ConsolePage::new("proxy", "/proxies", name)
         .lead(

@@ -33,6 +33,12 @@ impl ConsoleBackend for HostileBackend {
         Box::pin(std::future::ready(response))
     }
 
+    fn refusal(&self) -> Option<&str> {
+        None
+    }
+
+    fn audit_refused_form(&self, _: IpAddr, _: &Parts, _: StatusCode) {}
+
     fn log_in(&self, _: &str) -> Option<String> {
         None
     }

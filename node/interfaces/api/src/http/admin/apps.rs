@@ -22,10 +22,11 @@ use callboard_types::bucket::{LAYOUT_STORE_PREFIX, RESERVED_STORE_PREFIX, StateB
 
 use crate::app_inventory::{AppInventory, AppInventoryQuery, AppNameQuery};
 use crate::context::NodeContext;
+use crate::operator_queries::gather;
 
 pub async fn list(node: &NodeContext, _: ListApps) -> Result<AppRoster, ApiError> {
     let queries = &node.cluster.queries;
-    let gathered = queries.query_all(&AppNameQuery).await;
+    let gathered = gather(node, &AppNameQuery, |_| true).await;
 
     let mut apps = BTreeMap::<[String; 2], Vec<String>>::new();
     for (id, names) in gathered.responses {
@@ -56,9 +57,8 @@ pub async fn list(node: &NodeContext, _: ListApps) -> Result<AppRoster, ApiError
 
 pub async fn details(node: &NodeContext, request: GetApp) -> Result<AppDetails, ApiError> {
     let queries = &node.cluster.queries;
-    let gathered = queries
-        .query_all(&AppInventoryQuery(request.id.clone()))
-        .await;
+    let query = AppInventoryQuery(request.id.clone());
+    let gathered = gather(node, &query, |gateway| gateway.app_id == request.id).await;
 
     // A shared store is not an instance of the app in whose process it runs.
     let responses = gathered

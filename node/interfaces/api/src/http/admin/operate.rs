@@ -63,6 +63,8 @@ pub async fn status(node: &NodeContext, _: GetStatus) -> Result<StatusAnswer, Ap
         nodes: NodeTally {
             storage: summary.storage,
             gateways: summary.gateways,
+            enrolled: summary.enrolled,
+            revoked: summary.revoked,
             up: summary.up,
             leaving: summary.leaving,
             down: summary.down,
@@ -129,7 +131,7 @@ pub async fn nodes(node: &NodeContext, request: ListNodes) -> Result<NodesAnswer
         if request.sizes {
             node.cluster
                 .queries
-                .query_all(&DiskUsageQuery)
+                .query_members(&DiskUsageQuery)
                 .await
                 .responses
         } else {

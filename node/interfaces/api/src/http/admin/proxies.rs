@@ -11,7 +11,8 @@ use callboard_ingress_server::{Ingress, admin};
 use crate::context::NodeContext;
 
 pub async fn list(node: &NodeContext, request: ListProxies) -> Result<ProxiesAnswer, ApiError> {
-    admin::proxies(ingress(node)?, request, node.ports.ingress).await
+    let queries = &node.cluster.queries;
+    admin::proxies(ingress(node)?, queries, request, node.ports.ingress).await
 }
 
 pub async fn trace(
@@ -19,7 +20,7 @@ pub async fn trace(
     request: TraceProxy,
     role: Option<OperatorRole>,
 ) -> Result<ProxyTraceAnswer, ApiError> {
-    admin::trace(ingress(node)?, request, role).await
+    admin::trace(ingress(node)?, &node.cluster.queries, request, role).await
 }
 
 pub async fn set_environment(

@@ -25,6 +25,7 @@ use callboard_types::{NodeId, Timestamp};
 use callboard_util::human::rfc3339;
 
 use crate::context::NodeContext;
+use crate::operator_queries::gather;
 use crate::statistics::{
     CallCountsQuery, CalleeFilter, LastTurnsQuery, MAX_QUERY_ITEMS, NotableCallsQuery,
     TraceStepsQuery,
@@ -44,9 +45,12 @@ pub async fn stats(node: &NodeContext, request: GetStats) -> Result<ClusterStats
         actor_type: request.actor_type,
     };
     let queries = &node.cluster.queries;
-    let gathered = queries
-        .query_all(&CallCountsQuery { filter, seconds })
-        .await;
+    let state = node.cluster.joined.meta.state();
+    let query = CallCountsQuery { filter, seconds };
+    let gathered = gather(node, &query, |gateway| {
+        query.filter.is_visible_to(gateway, &state)
+    })
+    .await;
 
     let mut sums = StatsSums::default();
     for (id, counts) in &gathered.responses {
@@ -291,7 +295,7 @@ pub async fn turns(node: &NodeContext, request: ListTurns) -> Result<LastTurns, 
         actor_type,
         id,
     };
-    let gathered = node.cluster.queries.query_all(&query).await;
+    let gathered = node.cluster.queries.query_members(&query).await;
 
     let mut turns: Vec<ReportedTurn> = gathered.responses.into_values().flatten().collect();
     turns.sort_by_key(|turn| Reverse(turn.arrived));
@@ -343,11 +347,13 @@ pub async fn traces(node: &NodeContext, request: ListTraces) -> Result<NotableCa
         actor_type: request.actor_type,
     };
 
-    let gathered = node
-        .cluster
-        .queries
-        .query_all(&NotableCallsQuery { filter })
-        .await;
+    let state = node.cluster.joined.meta.state();
+    let query = NotableCallsQuery { filter };
+    let gathered = gather(node, &query, |gateway| {
+        query.filter.is_visible_to(gateway, &state)
+    })
+    .await;
+
     let mut calls: Vec<(NodeId, ReportedCall)> = Vec::new();
     for (id, listed) in gathered.responses {
         calls.extend(
@@ -405,13 +411,17 @@ pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfal
     let mut queried = BTreeSet::from([trace]);
 
     for _ in 0..MAX_LINK_DEPTH {
+        let mut wanted = std::mem::take(&mut traces);
+        wanted.truncate(MAX_QUERY_ITEMS);
         let query = TraceStepsQuery {
-            traces: std::mem::take(&mut traces),
+            traces: wanted.iter().copied().map(Into::into).collect(),
         };
-        let gathered = node.cluster.queries.query_all(&query).await;
+
+        let gathered = gather(node, &query, |_| true).await;
         silent.extend(gathered.unresponsive);
-        for (id, found) in gathered.responses {
-            truncated |= found.is_truncated;
+        for (id, mut found) in gathered.responses {
+            found.steps.retain(|step| wanted.contains(&step.trace));
+            truncated |= found.is_truncated && !found.steps.is_empty();
             for step in found.steps {
                 if let Some(link) = step.link {
                     let is_new = queried.insert(link.trace);

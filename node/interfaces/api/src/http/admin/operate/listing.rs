@@ -21,6 +21,8 @@ use callboard_raft::{ReplicaRole, TransferStage};
 use callboard_types::{GroupId, NodeId};
 use callboard_util::human::rfc3339;
 
+use crate::http::admin::enrolment::listed_identity;
+
 pub(super) fn node_mention(survey: &ClusterSurvey, node: NodeId) -> NodeMention {
     NodeMention {
         id: survey.process_node(node).to_string(),
@@ -86,6 +88,10 @@ pub(super) fn listed_node(
             StoredRole::Storage => ListedNodeRole::Storage,
             StoredRole::Gateway => ListedNodeRole::Gateway,
         },
+        enrolled: survey
+            .state
+            .gateway(line.node)
+            .map(|identity| listed_identity(&survey.state, identity)),
         state: match line.state {
             NodeState::Up => ListedNodeState::Up,
             NodeState::Leaving => ListedNodeState::Leaving,
