@@ -22,6 +22,7 @@ mod command;
 mod command_groups;
 mod compose;
 mod dapr_lines;
+mod enrolment_flags;
 mod flag_reader;
 mod flags;
 mod help;

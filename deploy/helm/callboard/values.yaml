@@ -32,13 +32,9 @@ tolerations: []
 affinity: {}
 priorityClassName: ""
 
-# The name of a Secret of yours with the keys join-token, api-token and app-token, in this namespace and in each namespace
-# with apps. Empty: the provisioner generates the tokens inside the cluster.
+# The name of a Secret of yours, in this namespace and in each namespace with apps. Only the one in this namespace may have
+# the join token: see "Where are the tokens?". Empty: the provisioner generates the tokens inside the cluster.
 existingSecret: ""
-
-# An actor type, a consumer group and a service belong to one app, and an app sees only its namespace in the registry.
-# false: apps share all names, as in Dapr.
-nameOwners: true
 
 storage:
   nodes: 3
@@ -53,8 +49,6 @@ storage:
   storageClass: ""
   # true: no two storage nodes share a machine. false: they avoid it if they can.
   onePerMachine: true
-  # The storage nodes may get the pods of the namespaces with apps. Without that, invocations do not follow exec probes.
-  readPodStatus: true
   resources:
     requests: { cpu: 250m, memory: 256Mi }
     limits: { memory: 2Gi }
@@ -130,7 +124,7 @@ backup:
 injector:
   enabled: true
   replicas: 2
-  # Pods of these namespaces get a sidecar, and these namespaces get the join token. Empty: the namespace of the release.
+  # Pods of these namespaces get a sidecar, and may enrol. Empty: the namespace of the release, where they can get the join token.
   namespaces: []
   # An Issuer of cert-manager, as {name: ..., kind: ...}. Empty: the provisioner generates a certificate.
   issuerRef: {}

@@ -174,6 +174,7 @@ impl StartupAnnouncer {
                 let ingress = ingress.unwrap_or_default();
                 let console = ports
                     .console
+                    .filter(|_| config.enrolled_role().is_none())
                     .map(|port| format!("The console is http://127.0.0.1:{port}.\n"));
                 let console = console.unwrap_or_default();
                 print(&format!(

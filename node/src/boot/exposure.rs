@@ -3,7 +3,7 @@
 //!
 //! `deploy/docs/security.md` has the same checklist for users.
 
-use callboard_config::{AccountsConfig, Config, MtlsConfig, PortPurpose};
+use callboard_config::{AccountsConfig, Config, PortPurpose};
 use callboard_network::peer::NodeLinks;
 use callboard_os::data_dir::DataDirChoice;
 use callboard_os::listeners::BoundPorts;
@@ -177,7 +177,7 @@ pub fn checklist(config: &Config, data: &DataDirChoice) -> Vec<String> {
         },
         ChecklistItem {
             applies: true,
-            is_met: config.mtls != MtlsConfig::default() && !config.mtls.permissive,
+            is_met: config.mtls.is_wanted() && !config.mtls.permissive,
             goal: "only members get a link",
             remedy: if config.mtls.permissive {
                 "leave out --mtls-permissive when mTLS is on"

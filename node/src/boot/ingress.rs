@@ -75,6 +75,8 @@ pub fn start(
     let ingress = ingress.context("the HTTP ingress")?;
     // This cannot fail, because the ingress is started only once.
     let _ = node.ingress.set(ingress.clone());
+    let proxy_queries = &node.blocks.proxy_queries;
+    proxy_queries.connect(&ingress, node.ports.ingress);
 
     let server = IngressServer::new(ingress.clone(), config.limits.requests, limits.connections);
     for listener in plain {

@@ -195,7 +195,7 @@ fn register_port(node: &Arc<NodeContext>, endpoint: String) {
     };
     let instance_id = registry_node.instance_id.clone();
     let registration = move |_status, now| self_registration(&registry_node, now);
-    let kind = if node.config.is_sidecar() {
+    let kind = if node.config.is_sidecar() || node.config.enrolled_role().is_some() {
         OwnInstanceKind::SidecarPort
     } else {
         OwnInstanceKind::RegistryPort

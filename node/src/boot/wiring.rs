@@ -27,6 +27,7 @@ use callboard_cluster::join::JoinMode;
 use callboard_cluster::joined_node::JoinedNode;
 use callboard_cluster::local_node::{LocalNode, LocalSetup};
 use callboard_cluster::{ClusterMember, StartingMember};
+use callboard_ingress_server::admin::ProxyQueryService;
 use callboard_ingress_server::quotas::QuotaCounts;
 use callboard_invoke::ServiceInvoker;
 use callboard_invoke::headers::CallerMachine;
@@ -85,6 +86,7 @@ fn start_parts(
 
     // 1. The parts that other nodes call.
     let quota_counts = QuotaCounts::new(joined.links.clone());
+    let proxy_queries = ProxyQueryService::default();
     let backup = StartingBackup::new(&context)?;
     backup.prepare_directory().context("--backup-to")?;
     let left_actors = left_actors.context("read the list of opened actors")?;
@@ -111,6 +113,7 @@ fn start_parts(
 
     // 2. The handlers for the calls of other nodes.
     let handlers = quota_counts.serve_peers(PeerHandlers::new());
+    let handlers = proxy_queries.serve_peers(handlers);
     let handlers = actors.serve_peers(handlers);
     let handlers = registry.serve_peers(handlers);
     let handlers = backup.serve_peers(handlers);
@@ -143,6 +146,7 @@ fn start_parts(
         actors: actors.handle(),
         registry,
         app,
+        proxy_queries,
     };
     start_block_tasks(&member, &blocks);
     let updates = member.start_tasks(disk, parts::problem_lister(&blocks));

@@ -66,6 +66,27 @@ pub fn read(reader: &mut FlagReader<'_>) -> Option<BackupConfig> {
     Some(config)
 }
 
+/// Rejects all settings of backups, because this node is an enrolled gateway. It may not read the
+/// data of the cluster, and must not hold the key of its backups.
+pub fn reject_for_enrolled(reader: &mut FlagReader<'_>) {
+    const PROBLEM: &str = "an enrolled gateway makes no backups: give this to the storage nodes";
+
+    // The messages leave out the values, because the URL may contain a secret.
+    for flag in [
+        "backup-to",
+        "backup-every",
+        "backup-keep",
+        "backup-key-file",
+    ] {
+        if reader.flags.has(flag) {
+            reader.errors.add(format!("--{flag}"), PROBLEM);
+        }
+    }
+    if reader.env.get(KEY_VARIABLE).is_some() {
+        reader.errors.add(KEY_VARIABLE, PROBLEM);
+    }
+}
+
 /// Reads a duration of at least one second.
 fn read_period(reader: &mut FlagReader<'_>, flag: &str, default: Duration) -> Duration {
     let period = reader.duration(flag, default);
@@ -122,6 +143,30 @@ mod tests {
                 !read_flags(flags).unwrap_err().contains("s3cret"),
                 "{flags:?}"
             );
+        }
+    }
+
+    #[test]
+    fn an_enrolled_gateway_takes_no_setting_of_backups() {
+        let errors = |flags: &FlagValues, variable| {
+            let env = ProcessEnv::from([(variable, "s3cret")]);
+            let mut reader = FlagReader::new(flags, &env, ProgramName::Callboard);
+            reject_for_enrolled(&mut reader);
+            (!reader.errors.is_empty()).then(|| reader.errors.to_string())
+        };
+        assert_eq!(errors(&FlagValues::default(), "NAMESPACE"), None);
+        assert!(errors(&FlagValues::default(), KEY_VARIABLE).is_some());
+
+        for flag in [
+            "backup-to",
+            "backup-every",
+            "backup-keep",
+            "backup-key-file",
+        ] {
+            let mut flags = FlagValues::default();
+            flags.set(flag, "s3cret");
+            let text = errors(&flags, "NAMESPACE").unwrap();
+            assert!(text.contains(flag) && !text.contains("s3cret"), "{text}");
         }
     }
 }

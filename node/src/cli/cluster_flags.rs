@@ -12,6 +12,7 @@ use callboard_config::{CertificateFiles, Config, MtlsConfig, NodeRole, PortConfi
 use callboard_network::mtls::token;
 use callboard_os::env::ProcessEnv;
 
+use super::enrolment_flags;
 use super::flag_reader::FlagReader;
 use super::flags::FlagValues;
 
@@ -151,7 +152,10 @@ pub fn mtls(reader: &mut FlagReader<'_>) -> MtlsConfig {
         );
     }
 
-    let is_decided = has_tls_flag || token.is_some() || reader.flags.text("enable-mtls").is_some();
+    let is_decided = has_tls_flag
+        || enrolment_flags::enrols(reader)
+        || token.is_some()
+        || reader.flags.text("enable-mtls").is_some();
     for flag in ["enable-mtls", "join-token", "tls-cert", "tls-key", "tls-ca"] {
         // A blank value is refused, because the links would silently stay unencrypted.
         if !is_decided && reader.flags.is_blank(flag) {
@@ -172,6 +176,8 @@ pub fn mtls(reader: &mut FlagReader<'_>) -> MtlsConfig {
         token: token.and_then(Result::ok),
         files,
         permissive,
+        enrolment: enrolment_flags::applicant(reader),
+        issuer: enrolment_flags::issuer(reader),
     }
 }
 
@@ -184,7 +190,7 @@ pub fn apply_configured_mtls(config: &mut Config) -> Option<String> {
     let is_wanted =
         callboard_resources::wants_mtls(&config.configurations, |name| std::env::var(name).ok())
             .unwrap_or(false);
-    if !is_wanted || config.mtls != MtlsConfig::default() {
+    if !is_wanted || config.mtls.is_wanted() {
         return None;
     }
 

@@ -39,7 +39,16 @@ pub const GROUPS: &[(&str, &[&str])] = &[
         "Back up and restore",
         &["backup", "backups", "restore", "import"],
     ),
-    ("Access", &["token", "names", "reset-root-password"]),
+    (
+        "Access",
+        &[
+            "token",
+            "enrolments",
+            "revoke",
+            "names",
+            "reset-root-password",
+        ],
+    ),
     (
         "Other commands",
         &[

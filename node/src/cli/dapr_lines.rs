@@ -66,10 +66,10 @@ impl DaprLines {
             line.insert(name.to_owned(), text.into());
         }
 
-        match self.format {
+        escape_unicode_controls(match self.format {
             DaprLineFormat::Json => Value::Object(line).to_string(),
             DaprLineFormat::Logfmt => logfmt(line),
-        }
+        })
     }
 }
 
@@ -116,6 +116,28 @@ fn logfmt(mut line: Map<String, Value>) -> String {
             Some(_) | None => format!("{name}={value}"),
         });
     pairs.collect::<Vec<_>>().join(" ")
+}
+
+/// Escapes the characters that JSON allows in a string, although they may control a terminal, break
+/// the line or reverse its direction.
+fn escape_unicode_controls(line: String) -> String {
+    let is_control = |character: char| {
+        character.is_control()
+            || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    if !line.contains(is_control) {
+        return line;
+    }
+
+    let mut escaped = String::with_capacity(line.len());
+    for character in line.chars() {
+        if is_control(character) {
+            escaped += &format!("\\u{:04x}", u32::from(character));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
 }
 
 /// Whether a text may contain this character without quotes.
@@ -167,6 +189,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_value_cannot_break_its_line() {
+        for format in [DaprLineFormat::Json, DaprLineFormat::Logfmt] {
+            let line = DaprLines::new("shop", format).fatal("a\nb\u{9b}c\u{2028}ü");
+            assert!(line.contains(r#""a\nb\u009bc\u2028ü""#), "{line}");
+        }
+    }
 
     #[test]
     fn a_line_of_text_has_quotes_where_it_needs_them() {

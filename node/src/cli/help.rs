@@ -44,6 +44,7 @@ const TOPICS: &[Topic] = topics! {
     "compose": "Run a Dapr project of Docker Compose, with one override file",
     "kubernetes": "The Helm chart, and sidecars for pods with Dapr's annotations",
     "mtls": "Encrypted links between nodes, and join tokens",
+    "enrolment": "An identity for each sidecar, so that it reaches only its own namespace",
     "compatibility": "What of Dapr works, and what is different",
     "moving": "Bring data from Dapr's Redis, PostgreSQL and scheduler, and take it out again",
     "forwarding": "Keep a daprd for other Components, and for apps that have not moved",

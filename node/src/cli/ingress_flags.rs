@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use callboard_config::{IngressConfig, PortChoice};
 use callboard_ingress_core::routing::plain_route;
+use callboard_types::GatewayRole;
 use ipnet::IpNet;
 
 use super::flag_reader::FlagReader;
@@ -44,6 +45,16 @@ pub fn read(reader: &mut FlagReader<'_>) -> IngressConfig {
         routes,
         proxies,
         environment,
+    }
+}
+
+/// Rejects an ingress on an enrolled sidecar, which gets no proxies, quotas and caches.
+pub fn check_enrolled(reader: &mut FlagReader<'_>, role: GatewayRole, ingress: &IngressConfig) {
+    if role == GatewayRole::Sidecar && (ingress.port.is_some() || ingress.tls_port.is_some()) {
+        reader.errors.add(
+            "--ingress-port",
+            "an enrolled sidecar serves no routes and proxies: enrol this node as an ingress",
+        );
     }
 }
 

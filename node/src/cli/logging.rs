@@ -5,16 +5,25 @@
 //! has only the app's output. If the binary is called `dapr` or `daprd`, they go to stdout, where
 //! scripts for Dapr read them. If a line cannot be written, for example because a pipe was closed,
 //! it is dropped and the node continues.
+//!
+//! Events with the target `audit` are the *audit log*. They pass every level and filter. They
+//! always have Dapr's fields, in which `scope` selects them and each value is escaped.
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use tracing::{Event, Metadata, Subscriber};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::format::{Format, Writer};
 use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriter, MakeWriterExt};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::registry::LookupSpan;
 
 use super::dapr_lines::{DaprLineFormat, DaprLines};
+
+const AUDIT_TARGET: &str = "audit";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogSettings {
@@ -34,7 +43,7 @@ pub struct LogSettings {
 pub struct LogLabel {
     /// Prefix of each line on the console.
     pub prefix: String,
-    /// Whether all lines go to the console, or only warnings and errors.
+    /// Whether all lines go to the console, or only warnings, errors and the audit log.
     pub is_verbose: bool,
     /// A file that gets every line.
     pub file: Option<PathBuf>,
@@ -78,7 +87,8 @@ impl LogSettings {
             (None, LogLevel::Error) => "error",
         };
 
-        let parsed = EnvFilter::try_new(format!("{QUIET},{directives}"));
+        // Of two directives for one target, the last one holds.
+        let parsed = EnvFilter::try_new(format!("{QUIET},{directives},{AUDIT_TARGET}=info"));
         parsed.map_err(|error| format!("CALLBOARD_LOG={directives}: {error}"))
     }
 
@@ -131,12 +141,48 @@ pub fn init(settings: &LogSettings) -> Result<(), String> {
             .event_format(lines(DaprLineFormat::Logfmt))
             .try_init(),
         LogFormat::Text | LogFormat::Logfmt => {
-            builder.with_target(false).with_ansi(on_terminal).try_init()
+            let text_lines = TextLines {
+                plain: Format::default().with_target(false),
+                audit: lines(DaprLineFormat::Logfmt),
+            };
+            builder
+                .with_ansi(on_terminal)
+                .event_format(text_lines)
+                .try_init()
         }
     };
     // Only tests call this twice in one process. The first subscriber is good enough for them.
     drop(result);
     Ok(())
+}
+
+/// Writes text for people, but the audit log as logfmt.
+struct TextLines {
+    plain: Format,
+    audit: DaprLines,
+}
+
+impl<S, N> FormatEvent<S, N> for TextLines
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> std::fmt::Result {
+        if is_audit(event.metadata()) {
+            self.audit.format_event(context, writer, event)
+        } else {
+            self.plain.format_event(context, writer, event)
+        }
+    }
+}
+
+fn is_audit(metadata: &Metadata<'_>) -> bool {
+    metadata.target() == AUDIT_TARGET
 }
 
 impl LogLabel {
@@ -147,7 +193,8 @@ impl LogLabel {
             tracing::Level::WARN
         };
         let prefix: Arc<str> = self.prefix.as_str().into();
-        let console = (move || PrefixedWriter(prefix.clone())).with_max_level(level);
+        let console = (move || PrefixedWriter(prefix.clone()))
+            .with_filter(move |metadata| *metadata.level() <= level || is_audit(metadata));
 
         let Some(path) = &self.file else {
             return Ok(BoxMakeWriter::new(console));

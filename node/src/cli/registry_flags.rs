@@ -8,7 +8,7 @@ use callboard_config::{AccountsConfig, NodeRole, PortChoice, RegistryConfig, Reg
 use callboard_registry_core::accounts::ROOT;
 use callboard_registry_core::accounts::password::check_new;
 use callboard_registry_core::v4::validate;
-use callboard_types::RegistryQuotas;
+use callboard_types::{GatewayRole, RegistryQuotas};
 
 use super::flag_reader::FlagReader;
 
@@ -16,6 +16,25 @@ use super::flag_reader::FlagReader;
 const MAX_PORTS: usize = 2;
 /// Clients of Nacos add this to the port in their settings, and speak gRPC there.
 const NACOS_GRPC_OFFSET: u16 = 1_000;
+
+/// The flags that apply only at nodes that lead the registry or run its catalogue.
+const FLAGS_OF_STORAGE: [&str; 8] = [
+    "registry-accounts",
+    "registry-root-password",
+    "registry-quota",
+    "registry-engine-ports",
+    "registry-editable-schemas",
+    "registry-instance-properties",
+    "registry-double-encoding",
+    "registry-call-instances",
+];
+/// The flags that apply only at nodes that serve clients of the registry.
+const FLAGS_FOR_CLIENTS: [&str; 4] = [
+    "registry-port",
+    "nacos-port",
+    "registry-open-configuration",
+    "registry-shared-services",
+];
 
 pub fn read(reader: &mut FlagReader<'_>) -> RegistryConfig {
     let mut ports = Vec::new();
@@ -82,6 +101,28 @@ pub fn read(reader: &mut FlagReader<'_>) -> RegistryConfig {
             .into_iter()
             .collect(),
         instance_properties: properties(reader, "registry-instance-properties"),
+    }
+}
+
+/// Rejects the flags that would have no effect on an enrolled gateway with this role.
+pub fn check_enrolled(reader: &mut FlagReader<'_>, role: GatewayRole) {
+    let mut reject_all = |flags: &[&str], problem: &str| {
+        for flag in flags.iter().filter(|flag| reader.flags.has(flag)) {
+            // The value is left out, because it may be a password.
+            reader.errors.add(format!("--{flag}"), problem);
+        }
+    };
+
+    reject_all(
+        &FLAGS_OF_STORAGE,
+        "an enrolled gateway changes no setting of the registry: give this to the storage nodes",
+    );
+    match role {
+        GatewayRole::Sidecar => {}
+        GatewayRole::Ingress => reject_all(
+            &FLAGS_FOR_CLIENTS,
+            "an enrolled ingress does not serve the registry: give this to a storage node",
+        ),
     }
 }
 
@@ -245,4 +286,35 @@ fn accounts(reader: &mut FlagReader<'_>) -> AccountsConfig {
 pub fn default_role(reader: &mut FlagReader<'_>, registry: &RegistryConfig) -> Option<NodeRole> {
     let holds_data = registry.has_own_ports() && !reader.switch("ephemeral", false);
     holds_data.then_some(NodeRole::Storage)
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_os::env::ProcessEnv;
+    use callboard_os::program_name::ProgramName;
+
+    use super::*;
+    use crate::cli::flags::{FLAGS, FlagValues};
+
+    fn is_accepted(flag: &'static str, role: GatewayRole) -> bool {
+        let mut flags = FlagValues::default();
+        flags.set(flag, "false");
+        let env = ProcessEnv::from([("HOME", "/home/u")]);
+
+        let mut reader = FlagReader::new(&flags, &env, ProgramName::Callboard);
+        check_enrolled(&mut reader, role);
+        reader.errors.is_empty()
+    }
+
+    #[test]
+    fn an_enrolled_gateway_refuses_flags_that_would_have_no_effect() {
+        assert!(!is_accepted("registry-accounts", GatewayRole::Sidecar));
+        assert!(!is_accepted("registry-quota", GatewayRole::Ingress));
+        assert!(!is_accepted("nacos-port", GatewayRole::Ingress));
+        assert!(is_accepted("nacos-port", GatewayRole::Sidecar));
+
+        for name in FLAGS_OF_STORAGE.into_iter().chain(FLAGS_FOR_CLIENTS) {
+            assert!(FLAGS.iter().any(|flag| flag.name == name), "{name}");
+        }
+    }
 }

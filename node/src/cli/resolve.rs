@@ -37,8 +37,8 @@ use super::flags::{FLAGS, FlagGroup, FlagValues};
 use super::log_plan::LogPlan;
 use super::usage_errors::UsageErrors;
 use super::{
-    app_id, backup_flags, cluster_flags, ingress_flags, logging, port_flags, registry_flags,
-    secret_flags,
+    app_id, backup_flags, cluster_flags, enrolment_flags, ingress_flags, logging, port_flags,
+    registry_flags, secret_flags,
 };
 
 /// The allowed values for the largest header block of a request.
@@ -119,6 +119,7 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
     let (mut config, data) = read_config(reader, child.as_ref());
     port_flags::prefer_join_port(reader, &mut config);
     check_config(reader, &config);
+    enrolment_flags::check(reader, &config);
 
     let log = log_settings(reader, &config.app_id);
     let logs = log_plan(reader);
@@ -158,7 +159,9 @@ fn read_config(
 
     let join = cluster_flags::join(reader);
     let advertise = cluster_flags::advertise(reader);
-    let role = role(reader).or_else(|| registry_flags::default_role(reader, &registry));
+    let role = role(reader)
+        .or(enrolment_flags::enrols(reader).then_some(NodeRole::Gateway))
+        .or_else(|| registry_flags::default_role(reader, &registry));
     let peer_listen = cluster_flags::peer_listen(reader, &http.listen, &join, advertise.as_deref());
     let metrics_listen = metrics_listen(reader, &http);
 
@@ -268,6 +271,15 @@ fn check_config(reader: &mut FlagReader<'_>, config: &Config) {
             "registry-scope",
             "with --name-owners, the domain is the namespace: write that, or default",
         );
+    }
+
+    if let Some(role) = config.enrolled_role() {
+        registry_flags::check_enrolled(reader, role);
+        ingress_flags::check_enrolled(reader, role, &config.ingress);
+    }
+
+    if config.enrolled_role().is_some() {
+        backup_flags::reject_for_enrolled(reader);
     }
 
     if !config.sync_log {

@@ -280,6 +280,7 @@ fn discovery_entry(
         namespace: config.namespace.clone(),
         cluster: config.cluster.clone(),
         standalone: config.standalone,
+        is_enrolled: config.enrolled_role().is_some(),
         pid,
         started_ticks: port_holder::start_ticks(pid).unwrap_or_default(),
         created: unix_seconds(),

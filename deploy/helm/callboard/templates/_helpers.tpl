@@ -47,16 +47,22 @@ imagePullSecrets: [{{ range .Values.image.pullSecrets }}{ name: {{ quote . }} },
 {{ .Values.injector.namespaces | default (list .Release.Namespace) | uniq | toJson }}
 {{- end }}
 
+{{/* The audience of the tokens with which pods enrol. No other release accepts such a token. */}}
+{{- define "callboard.audience" -}}
+callboard/{{ include "callboard.id" . }}
+{{- end }}
+
+{{/* The source of a variable in the release's Secret. Takes a list: the context, and the key. */}}
+{{- define "callboard.fromSecret" -}}
+valueFrom: { secretKeyRef: { name: {{ include "callboard.secret" (first .) | quote }}, key: {{ last . }} } }
+{{- end }}
+
 {{/* The variables of the storage nodes and of the gateways of the ingress. */}}
 {{- define "callboard.nodeVariables" -}}
 - name: POD_NAME
   valueFrom: { fieldRef: { fieldPath: metadata.name } }
 - name: NAMESPACE
   value: {{ .Values.storage.namespace | default .Release.Namespace | quote }}
-- name: CALLBOARD_JOIN_TOKEN
-  valueFrom: { secretKeyRef: { name: {{ include "callboard.secret" . | quote }}, key: join-token } }
-- name: DAPR_API_TOKEN
-  valueFrom: { secretKeyRef: { name: {{ include "callboard.secret" . | quote }}, key: api-token } }
 {{- end }}
 
 {{/* The label selector for the same pods. */}}

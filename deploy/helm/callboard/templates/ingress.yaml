@@ -13,6 +13,14 @@
 {{- fail (printf "%s belongs into ingress.extraArgs: the storage nodes do not serve the ingress" .) }}
 {{- end }}
 {{- end }}
+# The gateways enrol with this account, which has no rights. That of the storage nodes may open the bucket with the backups.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}-ingress
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{- include "callboard.labels" . | nindent 4 }}
+---
 # The outside reaches only these gateways. They hold no copies, so a flood or a crash here costs no group its majority.
 apiVersion: apps/v1
 kind: Deployment
@@ -31,7 +39,7 @@ spec:
       annotations:
         {{- merge (dict) $ingress.podAnnotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" "9090") | toYaml | nindent 8 }}
     spec:
-      # They do not get the account of the storage nodes, which may open the bucket with the backups.
+      serviceAccountName: {{ $name }}-ingress
       automountServiceAccountToken: false
       enableServiceLinks: false
       {{- include "callboard.pullSecrets" . | nindent 6 }}
@@ -57,8 +65,11 @@ spec:
             - --data-dir=/var/lib/callboard
             - --join={{ include "callboard.nodes" . }}:50002
             - --advertise=$(POD_IP)
-            - --enable-mtls
-            # The Dapr API, the cluster API and the console stay on loopback.
+            - --enrol-as=ingress
+            - --service-account-token=/var/run/secrets/callboard/token
+            - --cluster-authority=$(CLUSTER_AUTHORITY)
+            - --enable-console=false
+            # The APIs stay on loopback.
             - --dapr-public-port=3501
             - --metrics-listen-address=0.0.0.0,[::]
             # The service learns of a stop a little late. The node serves until it has.
@@ -77,6 +88,11 @@ spec:
             {{- end }}
           env:
             {{- include "callboard.nodeVariables" . | nindent 12 }}
+            - name: CLUSTER_AUTHORITY
+              {{ include "callboard.fromSecret" (list . "cluster-authority") }}
+            # The API token of the storage nodes could stop them.
+            - name: DAPR_API_TOKEN
+              {{ include "callboard.fromSecret" (list . "ingress-token") }}
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
             {{- with $ingress.extraEnv }}
@@ -108,12 +124,17 @@ spec:
           volumeMounts:
             - { name: node, mountPath: /var/lib/callboard }
             - { name: tmp, mountPath: /tmp }
+            - { name: enrolment, mountPath: /var/run/secrets/callboard, readOnly: true }
             {{- with $ingress.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
         - { name: node, emptyDir: {} }
         - { name: tmp, emptyDir: {} }
+        - name: enrolment
+          projected:
+            sources:
+              - serviceAccountToken: { path: token, audience: {{ include "callboard.audience" . }}, expirationSeconds: 3600 }
         {{- with $ingress.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

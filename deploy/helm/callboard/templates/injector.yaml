@@ -9,9 +9,9 @@
   "imagePullSecrets" .Values.image.pullSecrets
   "release" (include "callboard.id" .)
   "join" (printf "%s:50002" (include "callboard.nodes" .))
+  "audience" (include "callboard.audience" .)
   "secret" (include "callboard.secret" .)
   "apiToken" .Values.sidecar.apiToken
-  "readPodStatus" .Values.storage.readPodStatus
   "resources" .Values.sidecar.resources
   "securityContext" (include "callboard.containerSecurity" (list . .Values.sidecar) | fromYaml)
   "extraArgs" .Values.sidecar.extraArgs

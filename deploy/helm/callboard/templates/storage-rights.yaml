@@ -7,10 +7,12 @@
 {{ include "callboard.grant" (dict "root" . "account" $account "name" $id "namespace" "" "rule" $rule) }}
 {{- end }}
 
-{{- /* The storage nodes tell a sidecar the result of an exec probe, so apps need no rights. */}}
-{{- if .Values.storage.readPodStatus }}
-{{- $rule := dict "apiGroups" (list "") "resources" (list "pods") "verbs" (list "get") }}
-{{- range include "callboard.namespaces" . | fromJsonArray }}
-{{ include "callboard.grant" (dict "root" $ "account" $account "name" $id "namespace" . "rule" $rule) }}
-{{- end }}
+{{- /* The storage nodes verify the token of a pod that enrols. A TokenReview belongs to no namespace. */}}
+{{- $review := dict "apiGroups" (list "authentication.k8s.io") "resources" (list "tokenreviews") "verbs" (list "create") }}
+{{ include "callboard.grant" (dict "root" . "account" $account "name" (print $id "-enrolment") "namespace" "" "rule" $review) }}
+
+{{- /* They read the pod that enrols, and tell a sidecar the result of an exec probe. So apps need no rights. */}}
+{{- $read := dict "apiGroups" (list "") "resources" (list "pods") "verbs" (list "get") }}
+{{- range append (include "callboard.namespaces" . | fromJsonArray | toStrings) .Release.Namespace | uniq }}
+{{ include "callboard.grant" (dict "root" $ "account" $account "name" $id "namespace" . "rule" $read) }}
 {{- end }}

@@ -9,6 +9,11 @@
 {{- if and $api.from (not (and $api.tlsSecret .Values.networkPolicy.enabled)) }}
 {{- fail "clusterApi.from needs clusterApi.tlsSecret and networkPolicy.enabled" }}
 {{- end }}
+{{- range concat $storage.extraArgs .Values.ingress.extraArgs .Values.sidecar.extraArgs }}
+{{- if regexMatch "^--(enable-mtls|mtls-permissive|join-token|tls-cert|tls-key|tls-ca)(=|$)" (toString .) }}
+{{- fail (printf "extraArgs cannot have %s: pods enrol, and that needs mTLS with the cluster's own keys" (toString . | splitList "=" | first)) }}
+{{- end }}
+{{- end }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -16,7 +21,7 @@ metadata:
   namespace: {{ quote .Release.Namespace }}
   labels: {{- include "callboard.labels" . | nindent 4 }}
   annotations: {{- toYaml $storage.serviceAccountAnnotations | nindent 4 }}
-automountServiceAccountToken: {{ or .Values.zones.enabled $storage.readPodStatus }}
+automountServiceAccountToken: true
 ---
 apiVersion: v1
 kind: Service
@@ -92,9 +97,11 @@ spec:
             # The address of a pod changes with each restart, but its name does not.
             - --advertise=$(POD_NAME).{{ include "callboard.nodes" . }}
             - --enable-mtls
-            {{- if .Values.nameOwners }}
+            - --enrol-pods
+            - --enrol-audience={{ include "callboard.audience" . }}
+            - --enrol-namespaces={{ include "callboard.namespaces" . | fromJsonArray | join "," }}
+            - --enrol-ingress-account={{ .Release.Namespace }}/{{ $name }}-ingress
             - --name-owners
-            {{- end }}
             {{- if $api.tlsSecret }}
             - --api-tls-cert=/etc/callboard/api-tls/tls.crt
             - --api-tls-key=/etc/callboard/api-tls/tls.key
@@ -125,6 +132,10 @@ spec:
             {{- end }}
           env:
             {{- include "callboard.nodeVariables" . | nindent 12 }}
+            - name: CALLBOARD_JOIN_TOKEN
+              {{ include "callboard.fromSecret" (list . "join-token") }}
+            - name: DAPR_API_TOKEN
+              {{ include "callboard.fromSecret" (list . "api-token") }}
             - name: NODE_NAME
               valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
             {{- with $storage.extraEnv }}

@@ -5,8 +5,9 @@
 //! holds a part of that pod's `APP_API_TOKEN`. While the condition cannot be read, the last known
 //! one stays.
 //!
-//! A storage node reads only pods that have the namespace and the name of a running member. So each
-//! member takes at most one entry of the cache, and learns nothing about other pods.
+//! A storage node reads only pods that have the namespace and the name of a running member. An
+//! enrolled sidecar may query only its own namespace. Each caller takes at most one entry of the
+//! cache, so it cannot crowd out the others.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -17,9 +18,9 @@ use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_cluster_core::view::{ClusterView, NodePresence, ViewRole};
 use callboard_config::secrets::KubernetesAccess;
-use callboard_network::peer::PeerHandlers;
+use callboard_network::peer::{PeerFailure, PeerHandlers, PeerId};
 use callboard_resources::kubernetes_api;
-use callboard_types::NodeId;
+use callboard_types::{GatewayIdentity, NodeId};
 use callboard_util::Instant;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -40,13 +41,20 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of pods that one storage node follows.
 const MAX_PODS: usize = 4_096;
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct PodReadinessQuery {
     namespace: String,
     name: String,
 }
 
-callboard_network::declare_calls! { "pod-readiness": PodReadinessQuery => PodReadiness; }
+callboard_network::declare_calls! {
+    "pod-readiness" from GatewaysIf(may_query): PodReadinessQuery => PodReadiness;
+}
+
+/// Whether an enrolled gateway may learn the readiness of this pod. An ingress has no app.
+fn may_query(pod: &PodReadinessQuery, gateway: &GatewayIdentity) -> bool {
+    !gateway.is_ingress() && gateway.is_in(&pod.namespace)
+}
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum PodReadiness {
@@ -112,10 +120,12 @@ fn storage_node(node: &NodeContext, choice: usize) -> Option<NodeId> {
 pub struct PodCache {
     /// The cluster view, which is unset until the node gossips.
     view: OnceLock<watch::Receiver<Arc<ClusterView>>>,
-    pods: Mutex<BTreeMap<PodReadinessQuery, CachedPod>>,
+    /// The pod that each caller has queried last.
+    pods: Mutex<BTreeMap<NodeId, CachedPod>>,
 }
 
 struct CachedPod {
+    pod: PodReadinessQuery,
     readiness: PodReadiness,
     queried_at: Instant,
 }
@@ -141,7 +151,12 @@ impl PodCache {
         tasks.spawn(TaskKind::Service, "pod-status", async move {
             refreshing.await;
         });
-        handlers.serve_query(move |pod: PodReadinessQuery| self.get(pod))
+        handlers.serve_from(
+            &self,
+            |cache: Arc<Self>, from: Arc<PeerId>, pod: PodReadinessQuery| {
+                std::future::ready(Ok::<_, PeerFailure>(cache.get(from.node, pod)))
+            },
+        )
     }
 
     /// Supplies the members whose pods may be read. Until then, each query is pending.
@@ -149,7 +164,7 @@ impl PodCache {
         self.view.get_or_init(|| view);
     }
 
-    fn get(&self, pod: PodReadinessQuery) -> PodReadiness {
+    fn get(&self, caller: NodeId, pod: PodReadinessQuery) -> PodReadiness {
         if !kubernetes_api::is_valid_name(&pod.namespace)
             || !kubernetes_api::is_valid_name(&pod.name)
         {
@@ -170,20 +185,27 @@ impl PodCache {
             };
         }
 
+        self.track(caller, pod)
+    }
+
+    /// Follows `pod` in place of the caller's previous one, and returns what is known of it.
+    fn track(&self, caller: NodeId, pod: PodReadinessQuery) -> PodReadiness {
         let mut pods = self.pods.lock();
-        if pods.len() >= MAX_PODS && !pods.contains_key(&pod) {
+        if pods.len() >= MAX_PODS && !pods.contains_key(&caller) {
             return PodReadiness::Unreadable {
                 reason: format!("it follows {MAX_PODS} pods already"),
             };
         }
 
-        let queried_at = clock::monotonic();
-        let cached = pods.entry(pod).or_insert(CachedPod {
-            readiness: PodReadiness::Pending,
-            queried_at,
-        });
-        cached.queried_at = queried_at;
-        cached.readiness.clone()
+        let previous = pods.remove(&caller).filter(|cached| cached.pod == pod);
+        let readiness = previous.map_or(PodReadiness::Pending, |cached| cached.readiness);
+        let cached = CachedPod {
+            pod,
+            readiness: readiness.clone(),
+            queried_at: clock::monotonic(),
+        };
+        pods.insert(caller, cached);
+        readiness
     }
 
     async fn refresh(self: Arc<Self>, access: KubernetesAccess) {
@@ -194,16 +216,23 @@ impl PodCache {
                 .lock()
                 .retain(|_, cached| now.saturating_since(cached.queried_at) < IDLE_TIMEOUT);
 
-            let pods: Vec<_> = self.pods.lock().keys().cloned().collect();
+            let pods: Vec<_> = self
+                .pods
+                .lock()
+                .iter()
+                .map(|(caller, cached)| (*caller, cached.pod.clone()))
+                .collect();
             let access = &access;
-            let reads =
-                stream::iter(pods).map(|pod| async move { (Self::read(access, &pod).await, pod) });
+            let reads = stream::iter(pods)
+                .map(|(caller, pod)| async move { (caller, Self::read(access, &pod).await, pod) });
+
             let mut results = reads.buffer_unordered(CONCURRENT_READS);
-            while let Some((readiness, pod)) = results.next().await {
-                self.pods
-                    .lock()
-                    .entry(pod)
-                    .and_modify(|cached| cached.readiness = readiness);
+            while let Some((caller, readiness, pod)) = results.next().await {
+                if let Some(cached) = self.pods.lock().get_mut(&caller)
+                    && cached.pod == pod
+                {
+                    cached.readiness = readiness;
+                }
             }
         }
     }
@@ -233,21 +262,55 @@ impl PodCache {
 
 #[cfg(test)]
 mod tests {
+    use callboard_types::{GatewayRole, ProofId};
+
     use super::*;
+
+    fn pod(namespace: &str, name: &str) -> PodReadinessQuery {
+        PodReadinessQuery {
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        }
+    }
+
+    #[test]
+    fn a_sidecar_queries_only_the_pods_of_its_namespace() {
+        let gateway = |role| GatewayIdentity {
+            role,
+            namespace: "dev".to_owned(),
+            app_id: "blog".to_owned(),
+            proof: ProofId(1),
+        };
+        let sidecar = gateway(GatewayRole::Sidecar);
+        let ingress = gateway(GatewayRole::Ingress);
+
+        assert!(may_query(&pod("dev", "blog-1"), &sidecar));
+        assert!(!may_query(&pod("prod", "bank-1"), &sidecar));
+        assert!(!may_query(&pod("dev", "blog-1"), &ingress));
+    }
 
     #[test]
     fn a_pod_without_a_member_takes_no_entry() {
         let cache = PodCache::default();
         cache.connect(watch::channel(Arc::default()).1);
 
-        let readiness = cache.get(PodReadinessQuery {
-            namespace: "shop".to_owned(),
-            name: "invented".to_owned(),
-        });
+        let readiness = cache.get(NodeId(1), pod("shop", "invented"));
         assert!(
             matches!(readiness, PodReadiness::Unreadable { .. }),
             "{readiness:?}"
         );
         assert!(cache.pods.lock().is_empty());
+    }
+
+    #[test]
+    fn a_caller_takes_one_entry_whatever_it_queries() {
+        let cache = PodCache::default();
+        for name in ["first", "second"] {
+            cache.track(NodeId(1), pod("shop", name));
+        }
+
+        let pods = cache.pods.lock();
+        assert_eq!(pods.len(), 1);
+        assert_eq!(pods[&NodeId(1)].pod, pod("shop", "second"));
     }
 }

@@ -63,7 +63,9 @@ pub fn start_app(joined: &JoinedNode) -> AppChannel {
 
     app.stats().set_app(&config.namespace, &config.app_id);
     app.grant_types(type_claims::initial_grants(
-        config.wants_name_owners || joined.meta.state().has_name_owners(),
+        config.wants_name_owners
+            || config.enrolled_role().is_some()
+            || joined.meta.state().has_name_owners(),
     ));
     app
 }
@@ -99,6 +101,7 @@ pub fn registry_context(joined: &JoinedNode, disk: DiskMonitor) -> RegistryConte
             app_id: joined.local.config.app_id.clone(),
         },
         wants_name_owners: joined.local.config.wants_name_owners,
+        enrolled_role: joined.local.config.enrolled_role(),
     }
 }
 

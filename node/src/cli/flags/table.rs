@@ -473,6 +473,71 @@ pub static FLAGS: &[FlagSpec] = &[
     )
     .env("CALLBOARD_JOIN_TOKEN"),
     FlagSpec::new(
+        "enrolment-token",
+        Value,
+        Cluster,
+        "TOKEN",
+        "Instead of the join token: enrol as a gateway of one app; better set by the environment",
+    )
+    .env("CALLBOARD_ENROLMENT_TOKEN"),
+    FlagSpec::new(
+        "service-account-token",
+        Value,
+        Cluster,
+        "FILE",
+        "Instead of the join token: enrol as the gateway of the pod that has this token",
+    ),
+    FlagSpec::new(
+        "cluster-authority",
+        Value,
+        Cluster,
+        "KEY",
+        "The public key by which such a pod recognises its cluster",
+    )
+    .env("CALLBOARD_CLUSTER_AUTHORITY"),
+    FlagSpec::new(
+        "enrol-as",
+        Value,
+        Cluster,
+        "ROLE",
+        "The role of such a pod: sidecar or ingress [default: sidecar]",
+    ),
+    FlagSpec::new(
+        "enrol-pods",
+        Switch,
+        Cluster,
+        "",
+        "On a storage node: enrol pods, after Kubernetes has confirmed their tokens",
+    ),
+    FlagSpec::new(
+        "enrol-namespaces",
+        Values,
+        Cluster,
+        "NAMES",
+        "The namespaces whose pods may enrol as sidecars",
+    ),
+    FlagSpec::new(
+        "enrol-audience",
+        Value,
+        Cluster,
+        "TEXT",
+        "The audience of the tokens of these pods; no other cluster may have the same",
+    ),
+    FlagSpec::new(
+        "enrol-ingress-account",
+        Value,
+        Cluster,
+        "NS/NAME",
+        "The service account whose pods may enrol as an ingress",
+    ),
+    FlagSpec::new(
+        "gateway-certificate-lifetime",
+        Value,
+        Cluster,
+        "DURATION",
+        "How long the certificates that this node signs for gateways are valid [default: 24h]",
+    ),
+    FlagSpec::new(
         "tls-cert",
         Value,
         Cluster,

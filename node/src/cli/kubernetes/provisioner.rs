@@ -4,12 +4,14 @@
 //! The chart renders no Secret, so all its renderings are equal, and no sync by a tool such as Argo
 //! CD can replace or prune a token. This is a control loop rather than a Job, because a sync may
 //! remove the webhook's `caBundle` at any time, and `kubectl apply` runs no hooks. It generates
-//! only what is missing, and copies the join token, the secret by which a node enters the cluster,
-//! into each namespace with apps.
+//! only what is missing.
 //!
-//! It never takes a join token from a namespace with apps, whose users could plant one. So a Secret
-//! that was deleted may return with a new token, which does not fit the running cluster. A
-//! generated token therefore never overwrites a different token in such a namespace.
+//! The join token, the secret by which a storage node enters the cluster, stays in the release's
+//! namespace. Each namespace with apps gets tokens of its own, and the public key that follows from
+//! the join token, by which its sidecars recognise the cluster.
+//!
+//! A Secret that was deleted may return with a new join token, which does not fit the running
+//! cluster. The key of a generated token therefore never overwrites a different key.
 //!
 //! It writes by server-side apply. Unlike a POST, an apply has the object's name in its URL, so
 //! even the right to create is limited to the chart's own Secrets. A write fails if its Secret has
@@ -26,7 +28,7 @@ use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
 use callboard_base::tasks::ShutdownSignal;
 use callboard_config::secrets::KubernetesAccess;
-use callboard_network::mtls::token;
+use callboard_network::mtls::{AuthorityKey, token};
 use callboard_os::env::ProcessEnv;
 use callboard_resources::kubernetes_api::{self, KubernetesError};
 use clap::Args;
@@ -47,6 +49,11 @@ const JOIN_TOKEN: &str = "join-token";
 /// The key of the generated token, which exists only in the release's namespace. Its value equals
 /// that of [`JOIN_TOKEN`] until an operator writes another token there.
 const GENERATED_JOIN_TOKEN: &str = "generated-join-token";
+/// The key of `--cluster-authority`.
+const AUTHORITY: &str = "cluster-authority";
+/// The keys of the random tokens in the release's namespace, and in a namespace with apps.
+const RELEASE_TOKENS: [&str; 3] = ["api-token", "app-token", "ingress-token"];
+const APP_TOKENS: [&str; 2] = ["api-token", "app-token"];
 
 #[derive(Debug, Args)]
 pub struct ProvisionerArgs {
@@ -56,7 +63,7 @@ pub struct ProvisionerArgs {
     /// Namespace of the release
     #[arg(long, value_name = "NAME")]
     namespace: String,
-    /// Another namespace that gets tokens; repeatable
+    /// Another namespace that gets API tokens and the public key of the cluster; repeatable
     #[arg(long, value_name = "NAME")]
     app_namespace: Vec<String>,
     /// Secret for the tokens [default: generate none]
@@ -109,6 +116,17 @@ struct ReleaseJoinToken {
     base64: String,
     /// Whether the provisioner generated the token, as opposed to an operator writing it.
     is_generated: bool,
+}
+
+impl ReleaseJoinToken {
+    /// Returns the value of `--cluster-authority` for this token, in base64.
+    fn authority(&self) -> anyhow::Result<String> {
+        let text = BASE64_STANDARD.decode(&self.base64)?;
+        let secret = token::decode(&String::from_utf8_lossy(&text))?;
+
+        let key = AuthorityKey::of_secret(&secret)?;
+        Ok(BASE64_STANDARD.encode(token::encode_authority(&key)))
+    }
 }
 
 /// A Secret as it was read.
@@ -196,12 +214,18 @@ impl SecretProvisioner {
                 }
             });
 
+        let authority = join_token.authority();
+        let authority = authority.with_context(|| format!("{JOIN_TOKEN} of {}", secret.path))?;
+
         let mut data = secret.data.clone();
+        data.insert(AUTHORITY.to_owned(), authority);
         data.insert(JOIN_TOKEN.to_owned(), join_token.base64.clone());
         if join_token.is_generated {
             data.insert(GENERATED_JOIN_TOKEN.to_owned(), join_token.base64.clone());
         }
-        self.write_with_api_tokens(&secret, data).await?;
+        add_random_tokens(&mut data, &RELEASE_TOKENS);
+
+        self.write(&secret, &data).await?;
         Ok(join_token)
     }
 
@@ -213,39 +237,34 @@ impl SecretProvisioner {
         join_token: &ReleaseJoinToken,
     ) -> anyhow::Result<()> {
         let secret = self.read(namespace, name).await?;
-        let mut data = secret.data.clone();
+        ensure!(
+            !secret.data.contains_key(JOIN_TOKEN),
+            "the Secret {namespace}/{name} has a join token, which no namespace with apps may \
+             have. Delete the Secret, and rotate that token"
+        );
 
-        let former = data.insert(JOIN_TOKEN.to_owned(), join_token.base64.clone());
-        if former.is_some_and(|former| former != join_token.base64) {
+        let authority = join_token.authority()?;
+        let mut data = secret.data.clone();
+        let former = data.insert(AUTHORITY.to_owned(), authority.clone());
+        if former.is_some_and(|former| former != authority) {
             // A Secret of the same name that another tool has made may belong to another cluster.
             ensure!(
                 secret.is_labelled,
-                "{} has the join token of another cluster",
+                "{} has the key of another cluster",
                 secret.path
             );
             ensure!(
                 !join_token.is_generated,
-                "the Secret {namespace}/{name} keeps a join token that differs from the \
-                 generated one. If the cluster is new, delete {namespace}/{name}. If it has kept \
-                 its volumes, run `callboard token` in a storage pod, and write the output into \
-                 the key {JOIN_TOKEN} of {own}/{name}",
+                "the Secret {namespace}/{name} keeps a key that does not fit the generated join \
+                 token. If the cluster is new, delete {namespace}/{name}. If it has kept its \
+                 volumes, run `callboard token` in a storage pod, and write the output into the \
+                 key {JOIN_TOKEN} of {own}/{name}",
                 own = self.args.namespace,
             );
         }
-        self.write_with_api_tokens(&secret, data).await
-    }
 
-    /// Generates the API token and the app token if `data` lacks them, and writes the Secret.
-    async fn write_with_api_tokens(
-        &self,
-        secret: &ProvisionedSecret,
-        mut data: BTreeMap<String, String>,
-    ) -> anyhow::Result<()> {
-        for key in ["api-token", "app-token"] {
-            data.entry(key.to_owned())
-                .or_insert_with(|| BASE64_STANDARD.encode(random_token()));
-        }
-        self.write(secret, &data).await
+        add_random_tokens(&mut data, &APP_TOKENS);
+        self.write(&secret, &data).await
     }
 
     /// Generates the injector's certificate if it is missing, and sets the webhook's `caBundle`.
@@ -359,6 +378,14 @@ impl SecretProvisioner {
         written.with_context(|| format!("write {}", secret.path))?;
         tracing::info!(path = secret.path, "wrote a Secret");
         Ok(())
+    }
+}
+
+/// Generates a token for each of these keys that `data` lacks.
+fn add_random_tokens(data: &mut BTreeMap<String, String>, keys: &[&str]) {
+    for key in keys {
+        data.entry((*key).to_owned())
+            .or_insert_with(|| BASE64_STANDARD.encode(random_token()));
     }
 }
 

@@ -10,6 +10,10 @@
 //! pod with the reason, and does not end in a container that restarts for ever. The patch names
 //! Secrets, and never has their content.
 //!
+//! The node gets no secret of the cluster. It enrols with a service account token of its pod, from
+//! which the storage nodes learn its namespace and app id. So nothing here is a security boundary:
+//! the author of a pod may give the node any flag, variable or mount, and read all that it has.
+//!
 //! `APP_API_TOKEN` has two parts: the Secret of the namespace, and a random text in the pod. Other
 //! apps lack the second part, and users who may only look at pods lack the first.
 //!
@@ -24,6 +28,7 @@ use std::collections::BTreeMap;
 
 use callboard_os::env::ProcessEnv;
 use callboard_os::program_name::ProgramName;
+use callboard_resources::pod_review::requested_app_id;
 use pod::{AppContainer, PodMetadata, PodSpec, add_missing, app_user, has_named, patch};
 use probes::{probe, readiness_flag};
 use serde::Deserialize;
@@ -49,6 +54,10 @@ const RESOURCE_FILES: &str = "callboard-resources";
 /// The volume and the ConfigMap with the Configurations of a namespace. Each has the key
 /// `NAME.yaml`.
 const CONFIGURATION_FILES: &str = "callboard-configurations";
+/// The mount for the service account token with which the node enrols.
+const ENROLMENT_PATH: &str = "/var/run/secrets/callboard";
+/// The lifetime of that token in seconds. The kubelet replaces the token before it expires.
+const ENROLMENT_TOKEN_SECONDS: u32 = 3_600;
 /// The variable with the first part of `APP_API_TOKEN`. Its name hides it from secret stores.
 const APP_TOKEN_PREFIX: &str = "CALLBOARD_APP_TOKEN_PREFIX";
 /// The ports of a node that must not move to a free one, with the numbers that Dapr's sidecar has.
@@ -71,12 +80,12 @@ pub struct SidecarSettings {
     release: String,
     /// `host:port` of the storage nodes.
     join: String,
-    /// The Secret in each namespace with the keys `join-token`, `api-token` and `app-token`.
+    /// The `--enrol-audience` of the storage nodes.
+    audience: String,
+    /// The Secret in each namespace with the keys `cluster-authority`, `api-token` and `app-token`.
     secret: String,
     /// Whether a pod that names no token of its own gets `api-token`.
     api_token: bool,
-    /// Whether the storage nodes may read pods, and so can report the results of `exec` probes.
-    read_pod_status: bool,
     /// `requests` and `limits`, each by resource.
     resources: BTreeMap<String, Map<String, Value>>,
     security_context: Map<String, Value>,
@@ -104,9 +113,11 @@ pub fn inject(
     nonce: &str,
 ) -> Result<PodChange, UsageErrors> {
     let mut annotations = PodAnnotations::new(&pod.metadata.annotations);
-    if annotations.switch("dapr.io/enabled") != Some(true) {
+    // This refuses a value that is neither true nor false.
+    annotations.switch("dapr.io/enabled");
+    let Some(app_id) = requested_app_id(&pod.metadata.annotations, &pod.metadata.name) else {
         return annotations.finish().map(|_| PodChange::default());
-    }
+    };
     if has_sidecar(&pod.spec) {
         let warning =
             format!("the pod already has a container {CONTAINER}, so Callboard adds none");
@@ -116,13 +127,13 @@ pub fn inject(
         });
     }
 
-    let mut flags = flags_from_annotations(&mut annotations, &pod.metadata.name);
-    let mut warnings = Vec::new();
+    let mut flags = flags_from_annotations(&mut annotations, app_id);
     if flags.contains_key("app-port") {
-        flags.extend(readiness_flag(&pod.spec, settings, &mut warnings));
+        flags.extend(readiness_flag(&pod.spec));
     }
     let launch = validate_flags(&flags, &mut annotations);
-    let mounts = add_volumes(&mut pod.spec, &mut annotations, &mut flags);
+    let mut mounts = add_volumes(&mut pod.spec, &mut annotations, &mut flags);
+    mounts.push(add_enrolment_volume(&mut pod.spec, settings));
     let env = add_variables(
         &mut pod.spec.containers,
         &mut annotations,
@@ -176,9 +187,8 @@ pub fn inject(
         settings,
     );
 
-    warnings.extend(annotations.finish()?);
     Ok(PodChange {
-        warnings,
+        warnings: annotations.finish()?,
         patch: patch(&pod),
     })
 }
@@ -258,7 +268,7 @@ fn security_context(
 /// Returns the flags that annotations stand for, by name.
 fn flags_from_annotations(
     annotations: &mut PodAnnotations,
-    pod_name: &str,
+    app_id: String,
 ) -> BTreeMap<&'static str, String> {
     let mut flags = BTreeMap::from(FIXED_PORTS.map(|(flag, port)| (flag, port.to_owned())));
     flags.insert("data-dir", format!("{DATA_PATH}/node"));
@@ -268,13 +278,13 @@ fn flags_from_annotations(
         }
     }
 
-    let app_id = flags.entry("app-id").or_insert_with(|| pod_name.to_owned());
     if app_id.is_empty() {
         annotations.errors.add(
             "dapr.io/app-id",
             "missing, and the pod has no name that could stand for it",
         );
     }
+    flags.insert("app-id", app_id);
     flags
 }
 
@@ -299,7 +309,7 @@ fn arguments(
         "--mode=kubernetes",
         "--node-name=$(POD_NAME)",
         "--advertise=$(POD_IP)",
-        "--enable-mtls",
+        "--cluster-authority=$(CLUSTER_AUTHORITY)",
         "--metrics-listen-address=0.0.0.0,[::]",
         // The storage nodes have the console, and the app may need the port.
         "--enable-console=false",
@@ -307,6 +317,7 @@ fn arguments(
 
     let mut args = Vec::from(fixed.map(str::to_owned));
     args.push(format!("--join={}", settings.join));
+    args.push(format!("--service-account-token={ENROLMENT_PATH}/token"));
     args.extend(
         flags
             .iter()
@@ -368,6 +379,25 @@ fn add_volumes(
         }
     }
     mounts
+}
+
+/// Adds the volume with the token by which the node enrols. Returns the mount of the node.
+///
+/// The token has the audience of this cluster, so it gives no access to the API server. The kubelet
+/// provides it even if the pod has `automountServiceAccountToken: false`.
+fn add_enrolment_volume(pod: &mut PodSpec, settings: &SidecarSettings) -> Value {
+    let name = "callboard-enrolment";
+    let token = json!({
+        "path": "token",
+        "audience": settings.audience,
+        "expirationSeconds": ENROLMENT_TOKEN_SECONDS,
+    });
+    pod.volumes.push(json!({
+        "name": name,
+        "projected": { "sources": [{ "serviceAccountToken": token }] },
+    }));
+
+    json!({ "name": name, "mountPath": ENROLMENT_PATH, "readOnly": true })
 }
 
 /// Adds the ports and the tokens to the environment of the app's containers. Returns the variables
@@ -453,7 +483,7 @@ fn node_variables(annotations: &mut PodAnnotations, settings: &SidecarSettings) 
         field("POD_IP", "status.podIP"),
         field("NAMESPACE", "metadata.namespace"),
         json!({ "name": "TMPDIR", "value": DATA_PATH }),
-        secret_variable("CALLBOARD_JOIN_TOKEN", &settings.secret, "join-token"),
+        secret_variable("CLUSTER_AUTHORITY", &settings.secret, "cluster-authority"),
     ];
 
     for variable in annotations.variables() {

@@ -7,17 +7,12 @@ use callboard_config::readiness::ReadinessProbe;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::SidecarSettings;
 use super::pod::PodSpec;
 use crate::cli::kubernetes::annotations::PodAnnotations;
 
 /// Returns the flag by which the node follows the startup and readiness probes of all containers.
-/// `None` if it can follow none.
-pub(super) fn readiness_flag(
-    pod: &PodSpec,
-    settings: &SidecarSettings,
-    warnings: &mut Vec<String>,
-) -> Option<(&'static str, String)> {
+/// `None` if they have none.
+pub(super) fn readiness_flag(pod: &PodSpec) -> Option<(&'static str, String)> {
     let apps = pod.containers.iter().map(|app| &app.other);
     let containers = apps.chain(pod.init_containers.iter().filter_map(Value::as_object));
     let (probes, kubelet_only): (Vec<Value>, Vec<Value>) = containers
@@ -31,14 +26,7 @@ pub(super) fn readiness_flag(
         .partition(|probe| ReadinessProbe::deserialize(probe).is_ok());
 
     if !kubelet_only.is_empty() {
-        if settings.read_pod_status {
-            return Some(("app-readiness-of-pod", "$(POD_NAME)".to_owned()));
-        }
-        warnings.push(
-            "invocations follow only the network probes of this pod: storage.readPodStatus \
-             is false"
-                .to_owned(),
-        );
+        return Some(("app-readiness-of-pod", "$(POD_NAME)".to_owned()));
     }
     if probes.is_empty() {
         return None;

@@ -2,6 +2,9 @@
 
 use std::ffi::OsString;
 
+use callboard_network::mtls::AuthorityKey;
+use callboard_network::mtls::token::encode_authority;
+use callboard_types::GatewayRole;
 use serde_json::{Value, json};
 
 use super::{FLAG_ANNOTATIONS, ProcessEnv, ProgramName, SidecarSettings, inject, resolve};
@@ -13,7 +16,7 @@ fn settings() -> SidecarSettings {
         "image": "callboard:1", "imagePullPolicy": "Never", "imagePullSecrets": ["pull"], "release": "board.system",
         "join": "nodes.system.svc:50002", "secret": "tokens", "apiToken": true, "extraArgs": ["--reads=index"],
         "resources": { "requests": { "cpu": "50m", "memory": "64Mi" } }, "securityContext": { "runAsUser": 65532 },
-        "readPodStatus": true,
+        "audience": "callboard/board.system",
     });
     serde_json::from_value(settings).unwrap()
 }
@@ -78,9 +81,11 @@ fn the_command_line_of_the_sidecar_starts_a_gateway_for_the_app() {
         .unwrap()
         .iter()
         .map(|word| word.as_str().unwrap());
+    let authority = encode_authority(&AuthorityKey([7; 32]));
     let words = words.map(|word| {
         word.replace("$(POD_NAME)", "shop-1")
             .replace("$(POD_IP)", "192.0.2.7")
+            .replace("$(CLUSTER_AUTHORITY)", &authority)
     });
     let argv: Vec<OsString> = ["callboard".to_owned()]
         .into_iter()
@@ -107,9 +112,10 @@ fn the_command_line_of_the_sidecar_starts_a_gateway_for_the_app() {
         (config.app_id.as_str(), config.zone.as_str()),
         ("shop", "a")
     );
+    assert_eq!(config.enrolled_role(), Some(GatewayRole::Sidecar));
     assert_eq!(config.app.map(|app| app.port), Some(8080));
     assert_eq!(config.join, ["nodes.system.svc:50002"]);
-    assert!(config.mtls.enabled && config.has_explicit_configuration);
+    assert!(config.mtls.is_wanted() && config.has_explicit_configuration);
     assert!(
         config
             .http
@@ -255,7 +261,7 @@ fn an_annotation_without_effect_gets_a_warning() {
 }
 
 #[test]
-fn the_app_and_its_node_get_the_same_tokens_but_only_the_node_gets_the_join_token() {
+fn the_app_and_its_node_get_the_same_tokens() {
     for (annotations, secret) in [
         (&[][..], json!("tokens")),
         (&[("dapr.io/api-token-secret", "own")][..], json!("own")),
@@ -282,11 +288,21 @@ fn the_app_and_its_node_get_the_same_tokens_but_only_the_node_gets_the_join_toke
         for name in ["DAPR_API_TOKEN", "APP_API_TOKEN"] {
             assert_eq!(named(of_node, name), named(of_app, name), "{annotations:?}");
         }
-        assert!(
-            named(of_node, "CALLBOARD_JOIN_TOKEN").is_object()
-                && named(of_app, "CALLBOARD_JOIN_TOKEN").is_null()
-        );
     }
+}
+
+#[test]
+fn only_the_node_gets_the_proof_of_its_pod_and_no_container_gets_the_join_token() {
+    let pod = injected(&[]);
+    let volume = named(&pod["spec"]["volumes"], "callboard-enrolment");
+    assert_eq!(
+        volume["projected"]["sources"][0]["serviceAccountToken"]["audience"],
+        "callboard/board.system"
+    );
+
+    assert!(named(&node(&pod)["volumeMounts"], "callboard-enrolment").is_object());
+    assert_eq!(pod["spec"]["containers"][0]["volumeMounts"], json!([]));
+    assert!(!pod.to_string().contains("join-token"), "{pod}");
 }
 
 #[test]
@@ -419,34 +435,18 @@ fn the_sidecar_repeats_network_probes_and_follows_the_pod_for_others() {
 }
 
 #[test]
-fn startup_probes_count_and_exec_probes_are_skipped_if_pods_cannot_be_read() {
-    let follow = |container: Value, read_pod_status| {
+fn startup_probes_count_too() {
+    let follow = |container: Value| {
         let pod = serde_json::from_value(json!({ "containers": [container] })).unwrap();
-        let mut warnings = Vec::new();
-        let flag = super::readiness_flag(
-            &pod,
-            &SidecarSettings {
-                read_pod_status,
-                ..settings()
-            },
-            &mut warnings,
-        );
-        (flag.map(|(_, value)| value), warnings.len())
+        super::readiness_flag(&pod).unwrap().1
     };
     let exec = json!({ "exec": { "command": ["true"] } });
     let tcp = json!({ "tcpSocket": { "port": 81 } });
     let once = json!([{ "tcpSocket": { "port": 81 }, "failureThreshold": u32::MAX }]);
 
+    assert_eq!(follow(json!({ "startupProbe": tcp })), once.to_string());
     assert_eq!(
-        follow(json!({ "startupProbe": tcp }), true),
-        (Some(once.to_string()), 0)
+        follow(json!({ "startupProbe": exec, "readinessProbe": tcp })),
+        "$(POD_NAME)"
     );
-    assert_eq!(follow(json!({ "readinessProbe": exec }), false), (None, 1));
-
-    let mixed = json!({ "startupProbe": exec, "readinessProbe": tcp });
-    assert_eq!(
-        follow(mixed.clone(), true),
-        (Some("$(POD_NAME)".to_owned()), 0)
-    );
-    assert_eq!(follow(mixed, false), (Some(json!([tcp]).to_string()), 1));
 }
