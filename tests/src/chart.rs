@@ -1,9 +1,11 @@
 //! Runs nodes on loopback with the flags and tokens that the Helm chart sets, so that tests cover
-//! that configuration without Kubernetes.
+//! that configuration without Kubernetes. A sidecar enrols with a token for its app in place of the
+//! token of a pod.
 
 use std::process::Command;
 
 use crate::binary::callboard;
+use crate::enrolment::{self, sidecar_token};
 use crate::http::TestRequest;
 use crate::node::{Node, Setup};
 
@@ -39,11 +41,20 @@ impl ChartRelease {
 
     /// Returns the setup of a gateway as the sidecar injector adds it to a pod. Its `APP_API_TOKEN`
     /// is `token-of-` followed by the app id.
-    pub fn sidecar(&self, namespace: &str, app_id: &str) -> Setup {
+    pub async fn sidecar(&self, namespace: &str, app_id: &str) -> Setup {
+        let token = sidecar_token(&self.storage, namespace, app_id).await;
+        enrolment::with_token(&self.storage, namespace, app_id, &token)
+            .args(&["--role=gateway", "--enable-console=false"])
+            .env("DAPR_API_TOKEN", API_TOKEN)
+            .env("APP_API_TOKEN", format!("token-of-{app_id}"))
+    }
+
+    /// Returns the setup of a gateway that has the join token. The chart has none, but only such a
+    /// gateway may serve both an ingress and an app.
+    pub fn full_member(&self, namespace: &str, app_id: &str) -> Setup {
         member_setup(app_id, namespace, &self.join_token)
             .args(&["--role=gateway", "--enable-console=false"])
             .arg(format!("--join={}", self.storage.peer()))
-            .env("APP_API_TOKEN", format!("token-of-{app_id}"))
     }
 }
 

@@ -26,6 +26,7 @@ pub mod binary;
 pub mod chart;
 pub mod cluster;
 pub mod docs;
+pub mod enrolment;
 pub mod events;
 pub mod grpc;
 pub mod http;

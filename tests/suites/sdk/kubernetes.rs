@@ -4,6 +4,7 @@
 //! starts their command lines as processes. It fills in variables and volumes, and moves paths,
 //! names and ports to this machine.
 
+mod enrolment;
 mod gitops;
 mod values;
 
@@ -103,7 +104,8 @@ fn local(port: u16) -> SocketAddr {
 
 /// An API server with its etcd.
 struct ControlPlane {
-    _servers: [Process; 2],
+    api_server: Process,
+    _etcd: Process,
     port: u16,
     home: TempDir,
 }
@@ -142,11 +144,12 @@ impl ControlPlane {
              --service-account-signing-key-file=accounts.key \
              --service-cluster-ip-range=10.0.0.0/24"
         );
-        let servers = [(etcd, "etcd.log"), (api, "api.log")].map(|(line, log)| {
+        let [etcd, api_server] = [(etcd, "etcd.log"), (api, "api.log")].map(|(line, log)| {
             Process::start(&mut tool(home.path(), &line), &home.path().join(log))
         });
         let plane = Self {
-            _servers: servers,
+            api_server,
+            _etcd: etcd,
             port,
             home,
         };
@@ -240,6 +243,17 @@ impl ControlPlane {
         variables
     }
 
+    /// Requests a token that is bound to a pod, as its kubelet does.
+    fn pod_token(&self, pod: &Value, audience: &str) -> String {
+        let namespace = text(&pod["metadata"]["namespace"]);
+        let name = text(&pod["metadata"]["name"]);
+        let account = text(&pod["spec"]["serviceAccountName"]);
+        self.run(&format!(
+            "kubectl -n {namespace} create token {account} --audience={audience} \
+             --bound-object-kind=Pod --bound-object-name={name}"
+        ))
+    }
+
     /// Makes the directory of a volume. Pods share the directory of a claim.
     fn volume(&self, pod: &Value, volume: &Value) -> PathBuf {
         let namespace = text(&pod["metadata"]["namespace"]);
@@ -250,11 +264,15 @@ impl ControlPlane {
         };
         let directory = self.home.path().join(owner).join(text(&volume["name"]));
         fs::create_dir_all(&directory).expect("make a folder");
+        let projection = &volume["projected"]["sources"][0]["serviceAccountToken"];
         let mut files = BTreeMap::new();
         if let Some(name) = volume["secret"].get("secretName") {
             files = self.files(namespace, "secret", name);
         } else if let Some(name) = volume["configMap"].get("name") {
             files = self.files(namespace, "configmap", name);
+        } else if let Some(audience) = projection["audience"].as_str() {
+            let token = self.pod_token(pod, audience);
+            files.insert(text(&projection["path"]).to_owned(), token);
         } else if volume["projected"].is_object() {
             let account = text(&pod["spec"]["serviceAccountName"]);
             files.insert(
@@ -548,6 +566,8 @@ fn helm_accepts_the_chart_and_refuses_values_that_would_have_no_effect() {
             "clusterApi.tlsSecret",
         ),
         ("storage.copies=2", "copies"),
+        ("storage.extraArgs={--tls-cert=/c}", "own keys"),
+        ("sidecar.extraArgs={--enable-mtls=false}", "needs mTLS"),
     ] {
         let why = helm(&format!("template CHART --set {values}")).expect_err(values);
         assert!(why.contains(reason), "{why}");
@@ -916,11 +936,12 @@ async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster()
         .await
         .expect_error(500, "ERR_SECRET_GET", "no store reads");
 
-    // `kubectl exec` needs no flag and no token at a storage node. The other pods have no token of
-    // operators.
+    // `kubectl exec` needs no flag and no token at a storage node. The other pods have enrolled, so
+    // they have no token of the cluster.
     for gateway in [&command, &of_gateway] {
-        let why = exec(gateway, &["nodes"]).expect_err("a gateway has no token");
-        assert!(why.contains("CALLBOARD_OPERATOR_TOKEN"), "{why}");
+        for words in [&["nodes"][..], &["token"], &["token", "--operator"]] {
+            exec(gateway, words).expect_err("a gateway has no token");
+        }
     }
     let nodes =
         exec(&storage[0].3, &["nodes", "--json"]).expect("the command works in the container");

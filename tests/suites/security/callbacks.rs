@@ -124,12 +124,12 @@ async fn with_the_flags_of_the_chart_only_the_node_reaches_the_callbacks_of_its_
     let release = ChartRelease::install("default").await;
     let [edge, endpoint] =
         [ports::free(), ports::free()].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-    let shop = with_callbacks(release.sidecar("default", "shop"), &app);
+    let shop = with_callbacks(release.sidecar("default", "shop").await, &app);
     let shop = shop
         .arg(format!("--registry-app-port={}", endpoint.port()))
         .ready()
         .await;
-    let gateway = with_ingress(release.sidecar("default", "edge"), edge.port())
+    let gateway = with_ingress(release.full_member("default", "edge"), edge.port())
         .ready()
         .await;
 

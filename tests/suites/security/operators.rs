@@ -163,6 +163,9 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
     ("POST", "/cluster/v1/upgrade", OPERATORS),
     ("POST", "/cluster/v1/keys", OPERATORS),
     ("POST", "/cluster/v1/tokens", OPERATORS),
+    ("GET", "/cluster/v1/enrolment", READERS),
+    ("POST", "/cluster/v1/enrolment/tokens", OPERATORS),
+    ("POST", "/cluster/v1/enrolment/revoke", OPERATORS),
     ("POST", "/cluster/v1/import", OPERATORS),
     ("POST", "/cluster/v1/import/batch", OPERATORS),
     ("POST", "/cluster/v1/import/type", OPERATORS),
@@ -462,7 +465,7 @@ async fn all_nodes_ask_for_the_same_tokens_as_long_as_one_node_is_guarded() {
         .find(|line| line.contains("POST /cluster/v1/tokens"))
         .expect("a line in the log");
     assert!(
-        line.contains("alice") && line.contains("\"operator\"") && line.contains("127.0.0.1"),
+        line.contains("alice") && line.contains("token=operator") && line.contains("127.0.0.1"),
         "{line}"
     );
     assert!(

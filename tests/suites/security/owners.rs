@@ -87,16 +87,16 @@ async fn an_app_gets_no_name_of_another_until_an_operator_shares_or_moves_it() {
     let mut release = ChartRelease::install("prod").await;
     let shop_app = App::hosting(&["Cart"]).await;
     let thief_app = App::hosting(&["Cart", "Own"]).await;
-    let sidecar = |release: &ChartRelease, app_id: &str, app: &App| {
+    let sidecar = async |release: &ChartRelease, app_id: &str, app: &App| {
         app.respond_with("/orders", 200, "");
         subscribed(
-            release.sidecar("prod", app_id).app(app),
+            release.sidecar("prod", app_id).await.app(app),
             "orders",
             json!({ "consumerID": "shop" }),
         )
     };
-    let shop = sidecar(&release, "shop", &shop_app).ready().await;
-    let mut thief = sidecar(&release, "thief", &thief_app).ready().await;
+    let shop = sidecar(&release, "shop", &shop_app).await.ready().await;
+    let mut thief = sidecar(&release, "thief", &thief_app).await.ready().await;
 
     for n in 0..20 {
         assert_eq!(
@@ -204,6 +204,7 @@ async fn an_app_gets_no_name_of_another_until_an_operator_shares_or_moves_it() {
     let restored = ChartRelease::install("prod").await;
     let shop = restored
         .sidecar("prod", "shop")
+        .await
         .app(&shop_app)
         .ready()
         .await;
@@ -217,7 +218,7 @@ async fn an_app_gets_neither_the_calls_nor_the_values_of_another_namespace() {
     let release = ChartRelease::install("prod").await;
     let port = ports::free();
     let edge = release
-        .sidecar("prod", "edge")
+        .full_member("prod", "edge")
         .arg(format!("--ingress-port={port}"));
     let edge = edge
         .args(&[
@@ -231,6 +232,7 @@ async fn an_app_gets_neither_the_calls_nor_the_values_of_another_namespace() {
     let own_port = ports::free();
     let thief = release
         .sidecar("default", "thief")
+        .await
         .arg(format!("--registry-port={own_port}"))
         .ready()
         .await;
@@ -260,7 +262,12 @@ async fn an_app_gets_neither_the_calls_nor_the_values_of_another_namespace() {
         (public("/stock/login").await == 200).then_some(())
     })
     .await;
-    let _same_id = release.sidecar("test", "shop").app(&app).ready().await;
+    let _same_id = release
+        .sidecar("test", "shop")
+        .await
+        .app(&app)
+        .ready()
+        .await;
     until_status(&edge, "/v1.0/invoke/shop.test/method/login", 200).await;
     app.forget_calls();
     tokio::join!(
@@ -333,7 +340,12 @@ async fn an_app_at_its_limit_of_subscriptions_stops_no_other_and_the_group_of_a_
         );
     };
     list(0..1_000);
-    let _first = release.sidecar("prod", "greedy").app(&app).ready().await;
+    let _first = release
+        .sidecar("prod", "greedy")
+        .await
+        .app(&app)
+        .ready()
+        .await;
     eventually(TIMEOUT, "the last group gets events", async || {
         app_request(&release.storage, "POST", "/v1.0/publish/pubsub/t999")
             .json(&0)
@@ -344,7 +356,12 @@ async fn an_app_at_its_limit_of_subscriptions_stops_no_other_and_the_group_of_a_
     })
     .await;
     list(1_000..1_010);
-    let _second = release.sidecar("prod", "greedy").app(&app).ready().await;
+    let _second = release
+        .sidecar("prod", "greedy")
+        .await
+        .app(&app)
+        .ready()
+        .await;
     eventually(TIMEOUT, "the limit is listed", async || {
         release.storage.find_problem("app-limit-reached").await
     })
@@ -359,6 +376,7 @@ async fn an_app_at_its_limit_of_subscriptions_stops_no_other_and_the_group_of_a_
         let worker = App::plain().await;
         let setup = release
             .sidecar("prod", app_id)
+            .await
             .app(&worker)
             .resource("pubsub.yaml", &file);
         let sidecar = subscribed(setup, app_id, json!({})).ready().await;

@@ -1,13 +1,15 @@
 //! The chart under a tool that only renders and applies it.
 
 use std::fs;
+use std::process::Command;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use callboard_tests::binary::callboard;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::json;
 
-use super::{ControlPlane, PROVISIONED, STARTS_WITHIN, wait_for_log};
+use super::{ControlPlane, PROVISIONED, STARTS_WITHIN, outcome, wait_for_log};
 
 const AS_PROVISIONER: &str = "--as=system:serviceaccount:board:callboard-provisioner";
 const WEBHOOK: &str = "mutatingwebhookconfiguration callboard.board";
@@ -17,6 +19,23 @@ fn sync(plane: &ControlPlane, verb: &str) {
         plane.run("helm template callboard CHART -n board --set injector.namespaces={shop}");
     fs::write(plane.home.path().join("chart.yaml"), rendered).expect("write the objects");
     plane.run(&format!("kubectl {verb} -f chart.yaml"));
+}
+
+fn write_join_token(plane: &ControlPlane, namespace: &str, token: &str) {
+    let patch = json!({ "stringData": { "join-token": token } });
+    plane.run(&format!(
+        "kubectl -n {namespace} patch secret callboard -p {patch}"
+    ));
+}
+
+/// Runs `callboard token` with this join token in its environment, and returns the output.
+fn token_command(flags: &[&str], join_token: &str) -> String {
+    let mut command = Command::new(callboard());
+    command.arg("token").args(flags);
+    command.env("CALLBOARD_JOIN_TOKEN", join_token);
+
+    let output = outcome(&mut command).expect("the command needs no node");
+    output.trim().to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -36,7 +55,12 @@ async fn secrets_are_generated_once_and_survive_each_kind_of_sync() {
     let generated = plane.secrets();
     let [board, shop, certificate] = &generated;
     assert_eq!(writes, 3);
-    assert_eq!(board["join-token"], shop["join-token"]);
+    assert_eq!(board["cluster-authority"], shop["cluster-authority"]);
+    assert!(
+        shop.keys()
+            .eq(["api-token", "app-token", "cluster-authority"]),
+        "a namespace with apps gets no secret of the cluster"
+    );
     assert_ne!(board["api-token"], shop["api-token"]);
     assert_ne!(shop["api-token"], shop["app-token"]);
 
@@ -51,8 +75,8 @@ async fn secrets_are_generated_once_and_survive_each_kind_of_sync() {
         assert!(has_bundle() && plane.secrets() == generated, "{verb}");
     }
 
-    // A replaced webhook gets its bundle again. A deleted Secret neither adopts nor replaces the
-    // apps' join token.
+    // A replaced webhook gets its bundle again. A deleted Secret does not replace the key by which
+    // the apps recognise the cluster.
     sync(&plane, "replace");
     assert!(!has_bundle() && plane.secrets() == generated);
     plane.run("kubectl -n board delete secret callboard");
@@ -63,22 +87,25 @@ async fn secrets_are_generated_once_and_survive_each_kind_of_sync() {
     wait_for_log(&provisioner, "run `callboard token` in a storage pod").await;
     let restored = plane.secrets();
     assert!(has_bundle() && restored[1..] == generated[1..]);
-    assert_ne!(restored[0]["join-token"], shop["join-token"]);
+    assert_ne!(restored[0]["join-token"], board["join-token"]);
 
-    let patch = json!({ "stringData": { "join-token": board["join-token"] } });
-    plane.run(&format!(
-        "kubectl -n board patch secret callboard -p {patch}"
-    ));
+    write_join_token(&plane, "board", &board["join-token"]);
     wait_for_log(&provisioner, PROVISIONED).await;
 
-    plane.run(
-        r#"kubectl -n board patch secret callboard -p {"stringData":{"join-token":"rotated"}}"#,
-    );
+    // After a rotation, all namespaces get the public key of the new token.
+    let rotated = token_command(&["--generate"], "");
+    let authority = token_command(&["--authority"], &rotated);
+    write_join_token(&plane, "board", &rotated);
     expect_least_privileges(&plane).await;
-    let copied =
-        async || Some(plane.secrets()).filter(|[_, copy, _]| copy["join-token"] == "rotated");
-    let [_, copy, _] = eventually(STARTS_WITHIN, "the apps get the rotated token", copied).await;
-    assert_eq!(copy["api-token"], shop["api-token"]);
+    let updated = async || {
+        Some(plane.secrets()).filter(|[_, apps, _]| apps["cluster-authority"] == authority)
+    };
+    let [release, apps, _] = eventually(STARTS_WITHIN, "the apps get the new key", updated).await;
+    assert_eq!(release["cluster-authority"], authority);
+    assert_eq!(apps["api-token"], shop["api-token"]);
+
+    write_join_token(&plane, "shop", &rotated);
+    wait_for_log(&provisioner, "shop/callboard has a join token").await;
 
     drop(provisioner);
     expect_no_account_token(&plane);

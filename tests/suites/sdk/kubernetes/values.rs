@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{EVERYTHING, list, render, text};
+use super::{EVERYTHING, list, outcome, render, text, tool};
 
 #[test]
 #[ignore = "needs Helm: `make sdk-all`"]
@@ -93,4 +93,35 @@ fn the_usual_values_reach_all_pods_and_a_part_overrides_them() {
     assert!(text(&sidecar["image"]).ends_with(&digest));
     assert_eq!(sidecar["securityContext"]["runAsUser"], 9);
     assert_eq!(sidecar["join"], "hub-nodes.default.svc:50002");
+}
+
+#[test]
+#[ignore = "needs Helm: `make sdk-all`"]
+fn only_the_storage_nodes_get_the_join_token() {
+    let objects = render(&format!("--set {EVERYTHING}"));
+    let holders = objects
+        .iter()
+        .filter(|object| object.to_string().contains("join-token"));
+
+    let kinds: Vec<_> = holders.map(|object| text(&object["kind"])).collect();
+    assert_eq!(kinds, ["StatefulSet"]);
+}
+
+#[test]
+#[ignore = "needs Helm: `make sdk-all`"]
+fn the_notes_warn_if_apps_can_get_the_join_token() {
+    let home = tempfile::tempdir().expect("a folder");
+    for (namespace, values, warns) in [
+        ("board", "injector.namespaces={shop}", false),
+        ("board", "injector.namespaces={shop,board}", true),
+        ("board", "storage.nodes=3", true),
+        ("default", "injector.namespaces={shop}", true),
+    ] {
+        let line =
+            format!("helm install callboard CHART --dry-run=client -n {namespace} --set {values}");
+        let output = outcome(&mut tool(home.path(), &line)).expect("the chart renders");
+
+        let (_, notes) = output.split_once("NOTES:").expect("notes");
+        assert_eq!(notes.contains("WARNING"), warns, "{namespace}: {values}");
+    }
 }

@@ -1,11 +1,13 @@
 //! The processes of the shop, and the changes that an operator makes to them. They start and stop
-//! as in Kubernetes.
+//! as in Kubernetes. The sidecars enrol as with the chart, but with a token for each app in place
+//! of the token of a pod.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
+use callboard_tests::enrolment::{ENROLMENT_TOKEN, print_token, sidecar_token};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::ports;
 use callboard_tests::process::Process;
@@ -40,6 +42,8 @@ struct Pod {
 /// The deployment of the shop: storage nodes, pods and sidecars.
 pub struct ShopSite {
     storage: Vec<Node>,
+    /// The enrolment token of each app id.
+    tokens: BTreeMap<&'static str, String>,
     /// The sidecars of the callers, which are never replaced.
     caller_sidecars: Vec<Node>,
     /// The pods of the app, oldest first.
@@ -53,6 +57,7 @@ impl ShopSite {
     pub async fn open() -> Self {
         let mut site = Self {
             storage: Vec::new(),
+            tokens: BTreeMap::new(),
             caller_sidecars: Vec::new(),
             apps: VecDeque::new(),
             workers: VecDeque::new(),
@@ -63,6 +68,11 @@ impl ShopSite {
             site.add_storage_node().await;
         }
         site.settle().await;
+
+        for app_id in ["shop", "stock"] {
+            let token = sidecar_token(&site.storage[0], "default", app_id).await;
+            site.tokens.insert(app_id, token);
+        }
 
         // They have the app id of the worker, so that they can start its workflows.
         site.caller_sidecars = join_all([(); 2].map(|()| site.sidecar("stock").ready())).await;
@@ -151,11 +161,17 @@ impl ShopSite {
         }
     }
 
-    /// Asserts that no call made by a handler has failed, and that no alert would fire.
+    /// Asserts that no call made by a handler has failed, that the storage nodes have refused no
+    /// message of a sidecar, and that no alert would fire.
     pub async fn expect_healthy(self) {
         self.apps
             .iter()
             .for_each(|pod| expect_no_exception(&pod.process));
+        for node in &self.storage {
+            let log = node.log();
+            assert!(!log.contains("refused a message"), "{log}");
+        }
+
         self.metrics.expect_no_alert().await;
     }
 
@@ -181,7 +197,8 @@ impl ShopSite {
     }
 
     fn sidecar(&self, app_id: &str) -> Setup {
-        self.with_join_peers(Setup::new(app_id).splitting().arg("--role=gateway"))
+        let setup = Setup::new(app_id).splitting().arg("--role=gateway");
+        self.with_join_peers(setup.env(ENROLMENT_TOKEN, &self.tokens[app_id]))
     }
 
     async fn add_storage_node(&mut self) {
@@ -190,9 +207,15 @@ impl ShopSite {
             "--dapr-graceful-shutdown-seconds={}",
             GRACE_PERIOD.as_secs()
         );
-        let setup = Setup::new("callboard")
-            .splitting()
-            .args(&["--role=storage", &name, &grace]);
+        let mut setup = Setup::new("callboard").splitting().args(&[
+            "--role=storage",
+            "--enable-mtls",
+            &name,
+            &grace,
+        ]);
+        if let Some(first) = self.storage.first() {
+            setup = setup.env("CALLBOARD_JOIN_TOKEN", print_token(first, &[]).await);
+        }
 
         let node = self.with_join_peers(setup).ready().await;
         self.metrics.watch(&node);
