@@ -464,12 +464,6 @@ impl NodeLinks {
         self.inner.acceptor.set_request_handler(requests);
     }
 
-    /// Lets `issuer` handle the requests of gateways for certificates.
-    pub fn serve_enrolments(&self, issuer: Arc<dyn EnrolmentHandler>) {
-        // This is set once, when the node starts.
-        let _ = self.inner.acceptor.enrolments.set(issuer);
-    }
-
     /// The identity that this node gives in its hellos.
     pub fn identity(&self) -> Arc<NodeIdentity> {
         self.inner.dialler.identity.borrow().clone()

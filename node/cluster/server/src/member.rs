@@ -167,10 +167,10 @@ impl StartingMember {
             handlers::serve_groups(handlers, &joined).serve(&reporter, handlers::handle_report);
         let handlers = handlers.serve_from(&gossip, GossipHandle::handle_gateway_call);
         let handlers = participant.serve(handlers);
-        handlers.set_holder(store_holder_lookup(&joined));
         let issuer =
             CertificateIssuer::new(joined.node(), joined.meta.clone(), &joined.local.config)?;
-        joined.local.peers.serve_enrolments(Arc::new(issuer));
+        let handlers = handlers.serve_enrolments(issuer);
+        handlers.set_holder(store_holder_lookup(&joined));
         accept_links(&joined, listeners.links, handlers, bootstrap_handlers)?;
 
         let view = gossip.view();

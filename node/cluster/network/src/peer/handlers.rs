@@ -11,6 +11,7 @@ use callboard_proto::peer::Kind;
 use callboard_types::{ErrorClass, NodeId};
 use futures_util::future::BoxFuture;
 
+use super::enrolment::EnrolmentHandler;
 use super::error::PeerFailure;
 use super::hello::PeerId;
 use super::messages::{
@@ -76,6 +77,7 @@ pub struct PeerHandlers {
     by_kind: HashMap<i32, HandlerEntry>,
     by_name: HashMap<&'static str, HandlerEntry>,
     holder: Arc<OnceLock<HolderLookup>>,
+    issuer: Option<Arc<dyn EnrolmentHandler>>,
     /// The handlers that have replaced these, after `hand_over`.
     successor: Arc<OnceLock<PeerHandlers>>,
 }
@@ -166,6 +168,13 @@ impl PeerHandlers {
         self.serve(&Arc::new(handle), |handle: Arc<F>, request: R| {
             std::future::ready(Ok::<_, PeerFailure>((*handle)(request)))
         })
+    }
+
+    /// Registers `issuer` for the requests of gateways for certificates.
+    #[must_use]
+    pub fn serve_enrolments(mut self, issuer: impl EnrolmentHandler) -> Self {
+        self.issuer = Some(Arc::new(issuer));
+        self
     }
 
     /// Sets how a shared store finds its holder, which it reports in responses
@@ -278,6 +287,14 @@ impl PeerHandlers {
                 .by_kind
                 .get(&kind)
                 .or_else(|| self.get_named(kind, body)),
+        }
+    }
+
+    /// The handler of enrolments. A node has none before it has a cluster.
+    pub(super) fn issuer(&self) -> Option<&dyn EnrolmentHandler> {
+        match self.successor.get() {
+            Some(successor) => successor.issuer(),
+            None => self.issuer.as_deref(),
         }
     }
 

@@ -41,7 +41,6 @@ use super::config::{PeerConfig, PeerLane};
 use super::counters::{LinkCounters, increment};
 use super::dial::{LinkSecurity, PeerDialler};
 use super::directory::AddressDirectory;
-use super::enrolment::EnrolmentHandler;
 use super::handlers::PeerHandlers;
 use super::handshake::{self, AcceptedStream, DiallerAuth, RefusedDialler};
 use super::hello::{self, GenerationSeen, HelloRefusal, NodeIdentity, PeerIntroduction};
@@ -91,7 +90,6 @@ pub(super) struct LinkAcceptor {
     /// The contacts from other clusters. See
     /// [`NodeLinks::foreign_contacts`](super::NodeLinks::foreign_contacts).
     pub foreign: ForeignContacts,
-    pub enrolments: Arc<OnceLock<Arc<dyn EnrolmentHandler>>>,
     /// The connections and links of enrolled gateways, by namespace. Some always stay for the other
     /// namespaces, and for full members.
     gateway_connections: Arc<FairShares>,
@@ -128,7 +126,6 @@ impl LinkAcceptor {
             gateway_connections: FairShares::new(config.accepted_connections / 8 * 7),
             gateway_links: FairShares::new(config.accepted_links / 8 * 7),
             backlogs: ResponseBacklogs::default(),
-            enrolments: Arc::default(),
             config,
             identity,
             secured,
@@ -654,7 +651,7 @@ impl Peer for PeerListener {
         if self.is_tunnel {
             return Err(Status::unavailable("a gateway enrols only at the port"));
         }
-        let (Some(issuer), Some(client)) = (self.acceptor.enrolments.get(), self.from) else {
+        let (Some(issuer), Some(client)) = (self.handlers.issuer(), self.from) else {
             return Err(Status::unavailable("this node has no cluster yet"));
         };
 
