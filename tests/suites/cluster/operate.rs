@@ -240,7 +240,10 @@ async fn any_node_names_all_nodes_and_where_every_partition_is() {
         let status = asked(node, "/cluster/v1/status").await;
         assert_eq!(
             status["nodes"],
-            json!({"storage": 3, "gateways": 1, "up": 4, "leaving": 0, "down": 0})
+            json!({
+                "storage": 3, "gateways": 1, "enrolled": 0, "revoked": 0,
+                "up": 4, "leaving": 0, "down": 0,
+            })
         );
         assert_eq!(
             status["partitions"],
