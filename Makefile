@@ -91,7 +91,8 @@ sdk-all: export CALLBOARD_INCREMENTS := 10000
 sdk-all: DATABASES := aiosmtpd redis postgresql etcd jq
 conversations: binaries
 	@.ci/packages python3-venv nodejs java curl chromium promtool $(DATABASES)
-	@variables=$$(.ci/sdk $(PAIRS)); $(if $(filter-out kubernetes::,$(PAIRS)),,variables+=" CALLBOARD_KUBERNETES=$$(.ci/conda $(KUBERNETES))";) \
+	@variables=$$(.ci/sdk $(PAIRS)); \
+		$(if $(filter kubernetes::%,$(or $(PAIRS),kubernetes::)),variables+=" CALLBOARD_KUBERNETES=$$(.ci/conda $(KUBERNETES))";) \
 		env $$variables .ci/test -p callboard-tests --test sdk -- --ignored --test-threads=3 $(PAIRS)
 
 rehearsal: binaries ## an ordinary day of a shop in Python: a rollout, new workflow code, a backlog, restarts, growth with a split, and shrinking, under load

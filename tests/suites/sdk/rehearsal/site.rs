@@ -210,6 +210,7 @@ impl ShopSite {
         let mut setup = Setup::new("callboard").splitting().args(&[
             "--role=storage",
             "--enable-mtls",
+            "--name-owners",
             &name,
             &grace,
         ]);
