@@ -175,8 +175,13 @@ impl Production {
     pub async fn assert_served(&self) {
         let body = json!(planted::IN_TRANSIT);
         let post = async |path: String| self.shop.post(&path).json(&body).send().await;
-        let paths = ["/actors/Account/customer-", "/balance", "/orders"];
-        let [turns, invocations, events] = paths.map(|path| self.bank_app.count(path));
+        // After a restart of the owner, the app also gets deactivations under these paths.
+        let count_turns = || {
+            self.bank_app
+                .count_with_method("PUT", "/actors/Account/customer-")
+        };
+        let turns = count_turns();
+        let [invocations, events] = ["/balance", "/orders"].map(|path| self.bank_app.count(path));
 
         for id in customers() {
             post(format!("/v1.0/actors/{ACCOUNT}/{id}/method/pay"))
@@ -194,10 +199,10 @@ impl Production {
         }
 
         let count = customers().count();
-        assert_eq!(self.bank_app.count(paths[0]), turns + count);
-        assert_eq!(self.bank_app.count(paths[1]), invocations + count);
+        assert_eq!(count_turns(), turns + count);
+        assert_eq!(self.bank_app.count("/balance"), invocations + count);
         self.bank_app
-            .wait_for(events + count, paths[2], TIMEOUT)
+            .wait_for(events + count, "/orders", TIMEOUT)
             .await;
     }
 
