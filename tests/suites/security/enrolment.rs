@@ -8,6 +8,7 @@ use callboard_tests::app::App;
 use callboard_tests::enrolment::{self, ENROLMENT_TOKEN};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
+use futures_util::future::join_all;
 use serde_json::json;
 
 const ACCOUNT: &str = "Account";
@@ -24,7 +25,11 @@ struct Production {
 
 impl Production {
     async fn start(storage_args: &[&str]) -> Self {
-        let storage = enrolment::storage_setup().args(storage_args).ready().await;
+        Self::join(enrolment::storage_setup().args(storage_args).ready().await).await
+    }
+
+    /// Starts the two apps in the cluster of `storage`.
+    async fn join(storage: Node) -> Self {
         let bank_app = App::hosting(&[ACCOUNT]).await;
         bank_app.respond_with("/balance", 200, "7");
         let bank = enrolment::sidecar(&storage, "prod", "bank").await;
@@ -46,12 +51,13 @@ impl Production {
     /// Returns the statuses of an actor call and of an invocation, both from the shop to the bank.
     async fn call_bank(&self) -> [u16; 2] {
         let turn = self.shop.call(ACCOUNT, "ann", "deposit").await;
-        let invocation = self
-            .shop
-            .get("/v1.0/invoke/bank/method/balance")
-            .send()
-            .await;
-        [turn.status, invocation.status]
+        [turn.status, self.invoke_bank().await]
+    }
+
+    /// Returns the status of an invocation from the shop to the bank.
+    async fn invoke_bank(&self) -> u16 {
+        let invocation = self.shop.get("/v1.0/invoke/bank/method/balance");
+        invocation.send().await.status
     }
 
     async fn wait_until_served(&self) {
@@ -186,6 +192,46 @@ async fn certificates_are_renewed_under_load_and_no_call_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn certificates_are_renewed_while_the_cluster_has_no_majority() {
+    let storage_setup = || enrolment::storage_setup().arg("--gateway-certificate-lifetime=10s");
+    let first = storage_setup().ready().await;
+    let join_token = enrolment::print_token(&first, &[]).await;
+    let mut others = join_all(["second", "third"].map(|name| {
+        storage_setup()
+            .arg(format!("--node-name={name}"))
+            .arg(format!("--join={}", first.peer()))
+            .env("CALLBOARD_JOIN_TOKEN", &join_token)
+            .ready()
+    }))
+    .await;
+    eventually(2 * TIMEOUT, "all groups have three voters", async || {
+        let status = first.get("/cluster/v1/status").send().await.json();
+        (status["mayFail"] == 1 && status["moves"] == 0).then_some(())
+    })
+    .await;
+    let production = Production::join(first).await;
+
+    for node in &mut others {
+        node.kill();
+    }
+
+    // Four renewals take longer than the lifetime of the certificates from before the outage.
+    let before = production.bank.metric(RENEWALS).await;
+    eventually(
+        2 * TIMEOUT,
+        "the certificate is renewed four times",
+        async || {
+            assert_eq!(production.invoke_bank().await, 200);
+            (production.bank.metric(RENEWALS).await >= before + 4).then_some(())
+        },
+    )
+    .await;
+
+    others[0].restart_ready().await;
+    production.wait_until_served().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_sidecar_restarts_with_its_stored_certificate_and_follows_new_keys() {
     let mut production = Production::start(&[]).await;
 
@@ -221,12 +267,7 @@ async fn a_revoked_sidecar_loses_its_links_and_does_not_come_back() {
     production.operate(&["revoke", "shop"]);
     // The link to the storage node and the connection to the bank were both open.
     eventually(TIMEOUT, "the shop is cut off", async || {
-        let invocation = production
-            .shop
-            .get("/v1.0/invoke/bank/method/balance")
-            .send()
-            .await;
-        (invocation.status != 200).then_some(())
+        (production.invoke_bank().await != 200).then_some(())
     })
     .await;
     production
