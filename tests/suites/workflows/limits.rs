@@ -316,15 +316,16 @@ async fn five_activities_in_a_row_take_at_most_twelve_commits() {
         "{before} to {between}"
     );
 
-    hub.schedule("chain", "slow", json!(5)).await.unwrap();
+    // One worker stays connected throughout. Work that finds none goes into a queue, which can take
+    // further commits.
     let mut manual = ManualWorker::connect(&hub).await;
+    hub.schedule("chain", "slow", json!(5)).await.unwrap();
     for _ in 0..5 {
         let result = manual.next_result().await;
         busy(Duration::from_millis(300)).await;
         hub.raw().complete_activity_task(result).await.unwrap();
     }
-    drop(manual);
-    let _worker = hub.worker(&Program::samples()).await;
+    assert!(manual.step().await.is_none(), "the last item is a turn");
     assert_eq!(hub.output("slow").await, 5);
     eventually(TIMEOUT, "the metrics have the last commit", async || {
         (entries().await >= between + 12).then_some(())

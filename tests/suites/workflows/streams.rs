@@ -43,37 +43,44 @@ impl ManualWorker {
     /// send it.
     pub async fn next_result(&mut self) -> ActivityResponse {
         loop {
-            let item = tokio::time::timeout(TIMEOUT, self.items.message())
-                .await
-                .expect("an item arrives");
-            let WorkItem {
-                request,
-                mut completion_token,
-            } = item.unwrap().expect("the stream is open");
-            if !self.returns_tokens {
-                completion_token.clear();
+            if let Some(result) = self.step().await {
+                return result;
             }
+        }
+    }
 
-            match request.unwrap() {
-                work_item::Request::WorkflowRequest(turn) => {
-                    let response = WorkflowResponse {
-                        completion_token,
-                        ..Program::samples().run_turn(&turn)
-                    };
-                    self.hub
-                        .raw()
-                        .complete_workflow_task(response)
-                        .await
-                        .unwrap();
-                }
-                work_item::Request::ActivityRequest(task) => {
-                    return ActivityResponse {
-                        completion_token,
-                        ..Program::samples().run_activity(&task).await
-                    };
-                }
-                work_item::Request::HealthPing(_) => panic!("the worker has not asked for pings"),
+    /// Takes the next item. Answers it if it is a turn. For an activity, returns the result and
+    /// does not send it.
+    pub async fn step(&mut self) -> Option<ActivityResponse> {
+        let item = tokio::time::timeout(TIMEOUT, self.items.message())
+            .await
+            .expect("an item arrives");
+        let WorkItem {
+            request,
+            mut completion_token,
+        } = item.unwrap().expect("the stream is open");
+        if !self.returns_tokens {
+            completion_token.clear();
+        }
+
+        match request.unwrap() {
+            work_item::Request::WorkflowRequest(turn) => {
+                let response = WorkflowResponse {
+                    completion_token,
+                    ..Program::samples().run_turn(&turn)
+                };
+                self.hub
+                    .raw()
+                    .complete_workflow_task(response)
+                    .await
+                    .unwrap();
+                None
             }
+            work_item::Request::ActivityRequest(task) => Some(ActivityResponse {
+                completion_token,
+                ..Program::samples().run_activity(&task).await
+            }),
+            work_item::Request::HealthPing(_) => panic!("the worker has not asked for pings"),
         }
     }
 }
