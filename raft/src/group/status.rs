@@ -151,12 +151,6 @@ impl GroupReplica {
         let latest_ack_age =
             |age: Duration| coalesced_age.map_or(age, |coalesced_age| coalesced_age.min(age));
 
-        // A witness (a replica with corrupt rows) skips entries, which openraft counts as applied.
-        let applied = if self.state.is_witness() {
-            self.state.last_applied()
-        } else {
-            metrics.last_applied
-        };
         let now = tokio::time::Instant::now();
         let transfer = |replica: &ReplicaId| {
             let key = TransferKey {
@@ -191,7 +185,9 @@ impl GroupReplica {
             // acknowledged.
             last_log: last.as_ref().map_or(0, |last| last.index),
             last_term: last.as_ref().map_or(0, log_term),
-            applied: applied.map_or(0, |id| id.index),
+            // The same holds here. Also, openraft counts as applied what a witness (a replica with
+            // corrupt rows) has skipped.
+            applied: self.state.applied_index().unwrap_or(0),
             matched: self.matched_indexes(&metrics),
             since_last_ack: acks
                 .filter_map(|(replica, at)| {

@@ -327,10 +327,6 @@ async fn five_activities_in_a_row_take_at_most_twelve_commits() {
     }
     assert!(manual.step().await.is_none(), "the last item is a turn");
     assert_eq!(hub.output("slow").await, 5);
-    eventually(TIMEOUT, "the metrics have the last commit", async || {
-        (entries().await >= between + 12).then_some(())
-    })
-    .await;
     stays(
         Duration::from_millis(1_200),
         "the number of commits",
