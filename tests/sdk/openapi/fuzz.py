@@ -33,7 +33,7 @@ LAST = """SendBackLetters SeekConsumerGroup TerminateWorkflow PurgeWorkflow Chan
     RecoverCluster RemoveNode DrainNode LeaveCluster""".split()
 # These need not succeed: they need binary rows, other nodes, mTLS, accounts, a worker or an idle group.
 MAY_REFUSE = """ImportActor ImportActors RestoreRegistryRows RecoverCluster RemoveNode DrainNode LeaveCluster RotateKeys
-    SetRootPassword RemoveConsumerGroup RerunWorkflow""".split()
+    CreateEnrolmentToken RevokeProofs SetRootPassword RemoveConsumerGroup RerunWorkflow""".split()
 
 # The values of required parameters. Those that the node chooses are added later.
 NAMES = dict(type="Cart", id="mary", key="colour", method="add", pubsub="events", topic="orders", group="shop")
@@ -42,8 +42,10 @@ MORE_NAMES = {
     "ListNodes": {"sizes": "true"},
     "GetConsole": {"login": "true"},
     "GetState": {"type": "Cart", "id": "mary", "key": "colour"},
+    "CreateEnrolmentToken": {"namespace": "default"},
     "GetApp": {"id": "shop"},
     "GetEvent": {"group": "shop"},
+    "MarkInstance": {"domain": "default", "project": "default", "address": "127.0.0.1:1", "offline": "true"},
     "SeekConsumerGroup": {"to": "oldest"},
     "FireReminders": {"type": "Cart"},
     "DeleteReminders": {"type": "Cart"},
@@ -115,6 +117,7 @@ def fill():
 
     services = "/v4/default/registry/microservices"
     service = ask("POST", services, {"service": {"serviceName": "tax", "version": "1.0.0", "appId": "shop"}})
+    NAMES["service"] = service["serviceId"]
     service = f"{services}/{service['serviceId']}"
     ask("POST", f"{service}/instances", {"instance": {"hostName": "ledger", "endpoints": ["rest://127.0.0.1:1"]}})
     contract = {"swagger": "2.0", "paths": {"/rate": {"get": {"operationId": "rate", "responses": {}}}}}
