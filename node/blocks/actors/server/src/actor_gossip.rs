@@ -19,20 +19,15 @@ use callboard_machine::meta::MetaState;
 use callboard_network::digest_cache::DigestCache;
 use callboard_network::gossip::{self, GossipHandle};
 use callboard_network::known_cluster::{ClusterUpdates, KnownCluster};
-use callboard_network::node_client::NodeClient;
-use callboard_proto::calls as wire;
 use callboard_types::{Epoch, NodeId, PartitionId};
 use callboard_util::Instant;
 use tokio::sync::watch;
 
 use crate::owner::host_client::{HostClient, HostDirectory, ReportingNodes, TypeHosts, TypeKey};
-use crate::protocol::convert;
 use crate::runtime::Actors;
 
 /// How often the node checks which partitions it owns.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
-/// The timeout of a query for the actor types that a node's app hosts.
-const HOSTED_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time after its start by which a node has received gossip from all others.
 const GOSSIP_WARMUP: Duration = Duration::from_secs(5);
 /// How long a host may be unreachable before this node stops giving it actors. A link may be lost
@@ -53,8 +48,6 @@ pub struct ActorGossip {
     /// Is updated with the nodes that may own actors of this node's app. The host pings them for
     /// leases.
     pub owner_nodes: watch::Sender<Arc<BTreeSet<NodeId>>>,
-    /// Queries other nodes for their types.
-    pub links: Arc<dyn NodeClient>,
     /// Spawns the loops, and ends them when the node stops.
     pub tasks: Tasks,
 }
@@ -228,13 +221,9 @@ impl KnownHosts {
             .filter(|report| !gossip.is_enrolled || *report.namespace == *gossip.actors.namespace())
             .filter_map(|report| Some((report.node, *report.types.values().next()?)));
         self.hosted.update(view, digests, |node| {
-            let links = gossip.links.clone();
+            let hosts = gossip.hosts.clone();
             Box::pin(async move {
-                let response = links
-                    .request(node, &wire::HostedQuery {}, HOSTED_QUERY_TIMEOUT)
-                    .await
-                    .ok()?;
-                let hosted = convert::decode_hosted(response);
+                let hosted = hosts.query_types(node).await.ok()?;
                 Some((hosted.digest, hosted))
             })
         });

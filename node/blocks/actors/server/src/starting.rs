@@ -84,7 +84,6 @@ impl StartingActors {
                 actors,
                 hosts,
                 owner_nodes,
-                links: context.links.clone(),
                 tasks: context.tasks.clone(),
             },
         }

@@ -22,7 +22,7 @@ use callboard_actors_core::fence::{DeleteResponse, SealReport, TokenRenewal};
 use callboard_app::Error as AppError;
 use callboard_base::clock;
 use callboard_cluster_core::view::ClusterView;
-use callboard_dapr::actor_config::ActorTypeConfig;
+use callboard_dapr::actor_config::{ActorTypeConfig, HostedTypes};
 use callboard_network::node_client::{LinkError, MAX_BODY, NodeClient};
 use callboard_network::peer::{FieldLimitedBodies, Kind};
 use callboard_proto::{Any, calls as wire};
@@ -51,6 +51,8 @@ const FIRST_PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for the response to a seal or to new tokens. Hosts respond to these
 /// immediately.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout of a query for the actor types that a node's app hosts.
+const TYPES_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handle of the client; clones share it.
 #[derive(Clone)]
@@ -297,6 +299,15 @@ impl HostClient {
                 CloseOutcome::Unresponsive
             }
         }
+    }
+
+    /// Asks another node which actor types its app hosts at this moment.
+    pub(crate) async fn query_types(&self, host: NodeId) -> Result<HostedTypes, LinkError> {
+        let response = self
+            .links()
+            .request(host, &wire::HostedQuery {}, TYPES_QUERY_TIMEOUT)
+            .await;
+        response.map(convert::decode_hosted)
     }
 
     /// All registered nodes except this one. Nodes that cannot be reached may still have an app

@@ -3,7 +3,7 @@
 //! If a host stops hosting a type, its activations leave at once: idle ones immediately, the others
 //! after their turn. A turn that takes longer than its drain time is cut off, and its caller learns
 //! that the outcome is not known. If the host's node stops, its turns continue: that node waits for
-//! them.
+//! them. Gossip may be late, so the owner asks the host before it cuts a turn off.
 //!
 //! If a better host appears, activations move there only when the hosts have been the same for a
 //! while, only while they are idle, and only a few at a time. A call then waits for one `DELETE` at
@@ -18,10 +18,12 @@ use callboard_actors_core::hosts::REBALANCE_DELAY;
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_cluster_core::view::NodePresence;
+use callboard_network::node_client::LinkError;
 use callboard_types::{Activation, ActorKey, NodeId};
 
 use super::context::OwnerContext;
 use super::host_catalog::HostCatalog;
+use super::host_client::HostClient;
 use super::scheduler::{SLOTS_PER_LOCK, TurnScheduler};
 
 /// How often this checks whether a node that stops still lets its turns end.
@@ -39,6 +41,7 @@ const MOVE_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct HostMoves {
     scheduler: Arc<TurnScheduler>,
     catalog: Arc<HostCatalog>,
+    hosts: HostClient,
     tasks: Tasks,
 }
 
@@ -47,6 +50,7 @@ impl HostMoves {
         Self {
             scheduler,
             catalog: context.hosts.catalog().clone(),
+            hosts: context.hosts.clone(),
             tasks: context.tasks.clone(),
         }
     }
@@ -142,22 +146,66 @@ impl HostMoves {
     /// then.
     async fn cut_when_overdue(self, actor: ActorKey, activation: Activation, host: NodeId) {
         let drain_time = host_drain_time(&self.catalog.last_config(&actor).unwrap_or_default());
-        let cuts_at = clock::monotonic().saturating_add(drain_time);
 
-        while self
-            .scheduler
-            .table()
-            .mailboxes
-            .is_current(&actor, activation)
-        {
-            let remaining = cuts_at.saturating_since(clock::monotonic());
-            if remaining.is_zero()
-                && (!self.catalog.has_withdrawn(host, &actor) || self.has_crashed(host))
-            {
+        let mut wait = drain_time;
+        while self.becomes_overdue(&actor, activation, host, wait).await {
+            if self.confirms_withdrawal(host, &actor).await {
+                // The turn may have ended during the query, or gossip may have caught up.
+                let is_overdue = self.becomes_overdue(&actor, activation, host, Duration::ZERO);
+                if is_overdue.await {
+                    self.scheduler.cut_activations.cancel([activation]);
+                }
                 return;
             }
+
+            // Keep watching: if the app withdraws again before gossip has caught up, the directory
+            // does not change.
+            wait = drain_time.max(DRAIN_POLL_INTERVAL);
+        }
+    }
+
+    /// Whether the host itself says that it does not host the type, or cannot be reached.
+    ///
+    /// An app that restarts may be back before gossip has spread its exit. The turn then runs in
+    /// the new process, which has withdrawn nothing.
+    async fn confirms_withdrawal(&self, host: NodeId, actor: &ActorKey) -> bool {
+        if self.catalog.is_local(host) {
+            return true;
+        }
+
+        match self.hosts.query_types(host).await {
+            Ok(hosted) => !hosted.types.contains_key(&actor.actor_type),
+            // The host is up, but has no capacity for the query.
+            Err(LinkError::Refused { .. }) => false,
+            Err(LinkError::NotSent(_) | LinkError::Lost(_)) => true,
+        }
+    }
+
+    fn is_current(&self, actor: &ActorKey, activation: Activation) -> bool {
+        let table = self.scheduler.table();
+        table.mailboxes.is_current(actor, activation)
+    }
+
+    /// Waits for `drain_time`, and for a host that stops. Returns whether the activation is then
+    /// still on a host that has withdrawn its type.
+    async fn becomes_overdue(
+        &self,
+        actor: &ActorKey,
+        activation: Activation,
+        host: NodeId,
+        drain_time: Duration,
+    ) -> bool {
+        let cuts_at = clock::monotonic().saturating_add(drain_time);
+
+        while self.is_current(actor, activation) {
+            let remaining = cuts_at.saturating_since(clock::monotonic());
+            if remaining.is_zero()
+                && (!self.catalog.has_withdrawn(host, actor) || self.has_crashed(host))
+            {
+                return false;
+            }
             if remaining.is_zero() && !self.is_leaving(host) {
-                return self.scheduler.cut_activations.cancel([activation]);
+                return true;
             }
 
             let interval = if remaining.is_zero() {
@@ -167,10 +215,11 @@ impl HostMoves {
             };
             tokio::select! {
                 biased;
-                () = self.tasks.stopping() => return,
+                () = self.tasks.stopping() => return false,
                 () = tokio::time::sleep(interval) => {}
             }
         }
+        false
     }
 
     /// Moves idle activations to the host that a new activation would get, as long as the epoch

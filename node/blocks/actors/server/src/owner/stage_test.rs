@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::fmt::Debug;
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,6 +35,7 @@ use callboard_types::{ActorKey, ClusterId, NodeId, PartitionId};
 use callboard_util::Instant;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Response};
+use prost::Message;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::host_client::{HostClient, HostDirectory, ReportingNodes, TypeHosts};
@@ -43,7 +44,7 @@ use crate::host::{ActorHost, HostLimits, LeftoverActors};
 use crate::protocol::{ActorTurn, EventMark};
 
 pub const NODE: NodeId = NodeId(7);
-/// A node that the owner may know of, but cannot reach.
+/// A node that the owner may know of. It reaches it only after [`Stage::connect_other_node`].
 const OTHER: NodeId = NodeId(8);
 const CLUSTER: ClusterId = ClusterId(9);
 const PARTITION: PartitionId = PartitionId(0);
@@ -84,6 +85,7 @@ pub struct Stage {
     pub context: OwnerContext,
     pub replica: PartitionReplica,
     groups: Groups,
+    other_nodes: Arc<OtherNodes>,
     tasks: Tasks,
     app_requests: mpsc::UnboundedReceiver<PendingAppRequest>,
     app: App,
@@ -96,18 +98,48 @@ impl ApplyObserver for IgnoreEffects {
     fn on_applied(&self, _partition: PartitionId, _effects: &[PartitionEffect]) {}
 }
 
-/// The client for other nodes. There are none, so every request fails.
-struct NoOtherNodes;
+/// A request to another node that has no response yet. Dropping it makes the node unreachable.
+pub struct PendingNodeRequest {
+    pub kind: Kind,
+    response: oneshot::Sender<Result<Bytes, LinkError>>,
+}
 
-impl NodeClient for NoOtherNodes {
+impl PendingNodeRequest {
+    pub fn respond(self, message: &impl Message) {
+        // The owner may have stopped waiting.
+        let _ = self.response.send(Ok(message.encode_to_vec().into()));
+    }
+
+    /// Responds like a node that has no capacity for the request.
+    pub fn refuse(self) {
+        let _ = self.response.send(Err(LinkError::Refused {
+            text: "the node is busy".to_owned(),
+            error: None,
+        }));
+    }
+}
+
+/// The client for other nodes. Every request fails, unless the test plays the other node.
+#[derive(Default)]
+struct OtherNodes {
+    requests: OnceLock<mpsc::UnboundedSender<PendingNodeRequest>>,
+}
+
+impl NodeClient for OtherNodes {
     fn send(
         &self,
         to: NodeId,
-        _: Kind,
+        kind: Kind,
         _: Bytes,
         _: Duration,
     ) -> BoxFuture<'_, Result<Bytes, LinkError>> {
-        Box::pin(async move { Err(LinkError::NotSent(format!("there is no way to node {to}"))) })
+        let (response, received) = oneshot::channel();
+        if let Some(requests) = self.requests.get() {
+            let _ = requests.send(PendingNodeRequest { kind, response });
+        }
+
+        let unreachable = move |_| LinkError::NotSent(format!("there is no way to node {to}"));
+        Box::pin(async move { received.await.map_err(unreachable)? })
     }
 }
 
@@ -197,11 +229,13 @@ impl Stage {
         });
 
         let groups = bootstrap_groups(&memory).await;
+        let other_nodes = Arc::new(OtherNodes::default());
         let context = build_context(
             change(AppConfig::new(app.port())),
             committing,
             directory.path(),
             &groups,
+            other_nodes.clone(),
             &tasks,
         )
         .await;
@@ -223,6 +257,7 @@ impl Stage {
             context,
             replica,
             groups,
+            other_nodes,
             tasks,
             app_requests,
             app,
@@ -379,6 +414,14 @@ impl Stage {
             .expect("the app is watched");
     }
 
+    /// Returns the requests to the other node from here on, to which the test responds.
+    pub fn connect_other_node(&self) -> mpsc::UnboundedReceiver<PendingNodeRequest> {
+        let (sender, requests) = mpsc::unbounded_channel();
+        let connected = self.other_nodes.requests.set(sender);
+        connected.expect("the test connects once");
+        requests
+    }
+
     /// Reads the stored value without checking the owner lease.
     pub fn stored(&self, id: &str, key: &str) -> Option<StateValue> {
         self.replica
@@ -482,6 +525,7 @@ async fn build_context(
     committing: Vec<String>,
     directory: &Path,
     groups: &Groups,
+    other_nodes: Arc<OtherNodes>,
     tasks: &Tasks,
 ) -> OwnerContext {
     let limits = ChannelLimits {
@@ -529,7 +573,7 @@ async fn build_context(
             CLUSTER,
             "default",
             host,
-            Arc::new(NoOtherNodes),
+            other_nodes,
             groups.meta(),
             HashMap::new(),
         ),

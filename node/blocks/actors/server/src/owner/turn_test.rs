@@ -10,17 +10,22 @@ use callboard_app::Error as AppError;
 use callboard_app::call::AppCall;
 use callboard_base::clock;
 use callboard_cluster_core::view::{ClusterView, NodePresence, NodeReport, ViewRole};
+use callboard_network::peer::Kind;
 use callboard_os::checksum;
+use callboard_proto::calls as wire;
 use callboard_types::{Activation, NodeId};
 use callboard_util::Instant;
 use http::HeaderMap;
+use tokio::sync::mpsc;
 
 use super::host_client::{HostDirectory, ReportingNodes};
-use super::stage_test::{NODE, Stage, TIMEOUT, cat, upsert, with_timeout};
+use super::stage_test::{
+    Call, NODE, PendingNodeRequest, Stage, TIMEOUT, cat, upsert, with_timeout,
+};
 use super::{Error, OwnerState};
 use crate::host::TurnDispatch;
 use crate::protocol::host_error::Error as HostError;
-use crate::protocol::{ActorRequest, TURN_WAIT};
+use crate::protocol::{ActorRequest, TURN_WAIT, convert};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_edit_is_written_only_after_the_app_has_dropped_its_instance() {
@@ -349,6 +354,105 @@ async fn a_host_that_crashes_keeps_its_running_turn_after_the_drain_time() {
         .expect("the answer of the first attempt");
     stage.respond_until_idle().await;
     stage.end().await;
+}
+
+/// A turn that runs on another node, of which gossip says that it has withdrawn the type.
+struct WithdrawnTurn {
+    stage: Stage,
+    call: Call,
+    requests: mpsc::UnboundedReceiver<PendingNodeRequest>,
+    dispatch: PendingNodeRequest,
+    /// The response of a host that hosts the type.
+    cats: wire::Hosted,
+}
+
+impl WithdrawnTurn {
+    async fn start() -> Self {
+        let stage = Stage::open_with_health_checks().await;
+        let hosts = &stage.context.hosts;
+        let cats = convert::encode_hosted(&hosts.local().hosted().expect("the app hosts cats"));
+        stage.host_elsewhere().await;
+
+        let mut requests = stage.connect_other_node();
+        let mut call = stage.call("felix");
+        let dispatch = next_node_request(&mut call, &mut requests, Kind::Dispatch).await;
+
+        hosts.set_directory(HostDirectory {
+            reported: ReportingNodes::All,
+            ..HostDirectory::default()
+        });
+        // The first poll begins the drain time of each running turn.
+        let mut watcher = Box::pin(stage.owner.moves.leave_withdrawn_hosts());
+        assert!(futures_util::poll!(&mut watcher).is_pending());
+        drop(watcher);
+
+        Self {
+            stage,
+            call,
+            requests,
+            dispatch,
+            cats,
+        }
+    }
+
+    async fn next_query(&mut self) -> PendingNodeRequest {
+        next_node_request(&mut self.call, &mut self.requests, Kind::Hosted).await
+    }
+
+    async fn end(self) {
+        drop((self.call, self.dispatch, self.requests));
+        self.stage.end().await;
+    }
+}
+
+/// Polls the call until the other node receives its next request, which must be of this kind.
+async fn next_node_request(
+    call: &mut Call,
+    requests: &mut mpsc::UnboundedReceiver<PendingNodeRequest>,
+    kind: Kind,
+) -> PendingNodeRequest {
+    let request = tokio::select! {
+        biased;
+        response = call => panic!("{response:?} instead of a request of kind {kind:?}"),
+        request = with_timeout(requests.recv()) => request.expect("the owner runs"),
+    };
+    assert_eq!(request.kind, kind);
+    request
+}
+
+/// The app has restarted, and the gossip of its exit arrives during a turn in the new process.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_turn_is_cut_off_only_when_its_host_confirms_the_withdrawal() {
+    let mut turn = WithdrawnTurn::start().await;
+    turn.next_query().await.respond(&turn.cats);
+    turn.next_query().await.refuse();
+
+    // The app withdraws again, and the directory stays as it is.
+    turn.next_query().await.respond(&wire::Hosted::default());
+    let response = with_timeout(&mut turn.call).await;
+    assert!(matches!(response, Err(Error::Cut)), "{response:?}");
+    turn.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_turn_is_cut_off_if_its_withdrawn_host_cannot_be_reached() {
+    let mut turn = WithdrawnTurn::start().await;
+    drop(turn.next_query().await);
+
+    let response = with_timeout(&mut turn.call).await;
+    assert!(matches!(response, Err(Error::Cut)), "{response:?}");
+    turn.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_turn_is_not_cut_off_if_gossip_catches_up_during_the_query() {
+    let mut turn = WithdrawnTurn::start().await;
+    let query = turn.next_query().await;
+    turn.stage.host_elsewhere().await;
+    drop(query);
+
+    turn.stage.assert_blocked(&mut turn.call).await;
+    turn.end().await;
 }
 
 fn report(node: NodeId, presence: NodePresence) -> Arc<NodeReport> {
