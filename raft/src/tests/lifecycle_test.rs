@@ -44,6 +44,47 @@ async fn an_empty_directory_holds_no_groups_until_a_cluster_is_formed() {
     groups.shutdown().await;
 }
 
+/// An observer that reads the partition's status when a batch is applied. At that moment no
+/// response has left, and openraft does not know of the batch.
+#[derive(Default)]
+struct StatusProbe {
+    groups: Mutex<Option<Groups>>,
+    applied: Mutex<Option<u64>>,
+}
+
+impl ApplyObserver for StatusProbe {
+    fn on_applied(&self, partition: PartitionId, _effects: &[PartitionEffect]) {
+        if let Some(groups) = &*self.groups.lock() {
+            let status = groups.status(GroupId::Partition(partition));
+            *self.applied.lock() = status.map(|status| status.applied);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_status_shows_a_write_as_applied_before_it_is_acknowledged() {
+    let probe = Arc::new(StatusProbe::default());
+    let stores = MemoryDisk::new().open();
+    let groups = Groups::open(config(), stores, probe.clone(), Arc::new(NoPeers))
+        .await
+        .unwrap();
+    groups
+        .bootstrap(settings(1), node_record(), NOW)
+        .await
+        .unwrap();
+    let partition = first_partition(&groups);
+    let lease = claim(&partition).await;
+
+    *probe.groups.lock() = Some(groups.clone());
+    let write = command(lease.epoch(), actor("tom"), vec![put_reminder("feed", NOW)]);
+    partition.propose(write).await.unwrap();
+    *probe.groups.lock() = None;
+
+    let status = groups.status(GroupId::Partition(partition.id())).unwrap();
+    assert_eq!(*probe.applied.lock(), Some(status.last_log));
+    groups.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_finds_state_epoch_and_cluster_as_they_were() {
     let memory = MemoryDisk::new();
