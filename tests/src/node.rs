@@ -381,6 +381,20 @@ impl Node {
         .await;
     }
 
+    /// Waits until nothing moves, the cluster has `storage` storage nodes, all nodes are up, and
+    /// `may_fail` of them may fail. Returns the status.
+    pub async fn wait_at_rest(&self, storage: usize, may_fail: usize, timeout: Duration) -> Value {
+        let description = format!("nothing moves, and {may_fail} of {storage} nodes may fail");
+        eventually(timeout, &description, async || {
+            let response = self.get("/cluster/v1/status").send().await;
+            let status = response.expect(200).json();
+
+            let has_nodes = status["nodes"]["storage"] == storage && status["nodes"]["down"] == 0;
+            (has_nodes && status["moves"] == 0 && status["mayFail"] == may_fail).then_some(status)
+        })
+        .await
+    }
+
     pub fn is_running(&mut self) -> bool {
         self.process.is_running()
     }

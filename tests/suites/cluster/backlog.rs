@@ -23,7 +23,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::CAT;
-use crate::growth::at_rest;
+use crate::growth::MOVED;
 
 /// The number of events, if it is not five million.
 const EVENTS: &str = "CALLBOARD_SOAK_EVENTS";
@@ -249,7 +249,7 @@ async fn a_backlog_of_five_million_events_takes_no_memory_fills_new_replicas_and
     let grow = async {
         cluster.join(hosting.clone()).await;
         cluster.join(hosting.clone()).await;
-        at_rest(cluster.node(0), 3, 1).await;
+        cluster.node(0).wait_at_rest(3, 1, MOVED).await;
     };
     with_actor_calls("two new replicas are filled", first, grow).await;
     let of_first = peak_memory(first_id);

@@ -9,7 +9,7 @@ use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use serde_json::json;
 
 use crate::CAT;
-use crate::growth::{MOVED, at_rest};
+use crate::growth::MOVED;
 
 const STORAGE: &[&str] = &["--role=storage"];
 const GATEWAY: &[&str] = &["--role=gateway"];
@@ -52,7 +52,8 @@ async fn gateways_call_each_other_without_their_storage_node_and_find_it_at_anot
         .reconfigure(|setup| setup.peer_port(ports::free()));
     cluster.node_mut(0).restart_ready().await;
     call(cluster.node(2), CAT).await;
-    assert_eq!(at_rest(cluster.node(2), 1, 0).await["nodes"]["up"], 3);
+    let status = cluster.node(2).wait_at_rest(1, 0, MOVED).await;
+    assert_eq!(status["nodes"]["up"], 3);
 }
 
 /// The gateway learns of a join later than the leader. Each round is one try of that race.
@@ -114,7 +115,8 @@ async fn a_hundred_gateways_serve_through_the_loss_of_a_storage_node() {
             .join_with_args(GATEWAY, json!({"entities": [CAT]}))
             .await;
     }
-    assert_eq!(at_rest(cluster.node(0), 3, 1).await["nodes"]["up"], 103);
+    let status = cluster.node(0).wait_at_rest(3, 1, MOVED).await;
+    assert_eq!(status["nodes"]["up"], 103);
     let entrances = [3, 50, 102];
     let writers = Writers::start(&cluster, &entrances, CAT, WriterLog::fresh(6));
     busy(Duration::from_secs(5)).await;

@@ -43,23 +43,6 @@ pub async fn fails_with(node: &Node, args: &[&str], text: &str) {
     );
 }
 
-/// Waits until nothing moves, the cluster has this many storage nodes, and this many may fail.
-/// Returns the status.
-pub async fn at_rest(node: &Node, storage: usize, may_fail: usize) -> Value {
-    let what = format!("nothing moves, and {may_fail} of {storage} storage nodes may fail");
-    eventually(MOVED, &what, async || {
-        let status = node
-            .get("/cluster/v1/status")
-            .send()
-            .await
-            .expect(200)
-            .json();
-        let has_nodes = status["nodes"]["storage"] == storage && status["nodes"]["down"] == 0;
-        (has_nodes && status["moves"] == 0 && status["mayFail"] == may_fail).then_some(status)
-    })
-    .await
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn with_five_copies_two_nodes_may_fail_and_are_removed_at_once() {
     let zones = ["--zone=a", "--zone=a", "--zone=b", "--zone=b", "--zone=c"]
@@ -85,7 +68,7 @@ async fn with_five_copies_two_nodes_may_fail_and_are_removed_at_once() {
     }
     let node = cluster.node(0);
     eventually(MOVED, "a zone may fail", async || {
-        let status = at_rest(node, 5, 1).await;
+        let status = node.wait_at_rest(5, 1, MOVED).await;
         status["zoneMayFail"].as_bool()?.then_some(())
     })
     .await;
@@ -95,7 +78,7 @@ async fn with_five_copies_two_nodes_may_fail_and_are_removed_at_once() {
 
     let said = printed(node, &["replicas", "5"]).await;
     assert!(said.starts_with("Copies of each partition: 5.\n"), "{said}");
-    at_rest(node, 5, 2).await;
+    node.wait_at_rest(5, 2, MOVED).await;
     cluster.kill(3);
     cluster.kill(4);
     cluster
@@ -118,7 +101,8 @@ async fn with_five_copies_two_nodes_may_fail_and_are_removed_at_once() {
     fails_with(node, &["replicas", "3"], "app-4").await;
     printed(node, &["remove", "app-4"]).await;
     fails_with(node, &["remove", "app-4"], "no node app-4").await;
-    assert_eq!(at_rest(node, 3, 1).await["neededZones"], json!(["a"]));
+    let status = node.wait_at_rest(3, 1, MOVED).await;
+    assert_eq!(status["neededZones"], json!(["a"]));
     for id in &actors {
         assert_eq!(node.stored_state(CAT, id, "k").await, Some(json!(id)));
     }

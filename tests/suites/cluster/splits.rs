@@ -18,7 +18,7 @@ use serde_json::json;
 use crate::CAT;
 use crate::backup::transfers::{TransferLoad, restored_transfers};
 use crate::backup::{backing_up, finish, restored, start};
-use crate::growth::{MOVED, at_rest, fails_with, printed};
+use crate::growth::{MOVED, fails_with, printed};
 
 /// The app id of all nodes, and so their consumer group.
 const GROUP: &str = "billing";
@@ -103,7 +103,7 @@ async fn grows_to(nodes: usize, partitions: u64) {
         }
         finish(backup).await;
         until_partitions(cluster.node(0), partitions).await;
-        at_rest(cluster.node(0), nodes, 1).await;
+        cluster.node(0).wait_at_rest(nodes, 1, MOVED).await;
         stops.store(true, Ordering::Relaxed);
     };
     let (reminders, ()) = tokio::join!(remind_and_publish(to, &ledger, &stops), growth);

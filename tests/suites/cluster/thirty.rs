@@ -19,7 +19,7 @@ use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use serde_json::json;
 
 use crate::CAT;
-use crate::growth::{MOVED, at_rest, printed};
+use crate::growth::{MOVED, printed};
 
 /// The size of the largest cluster, at least 10.
 const NODES: &str = "CALLBOARD_SOAK_NODES";
@@ -209,12 +209,8 @@ async fn thirty_nodes_grow_from_three_lose_two_with_five_copies_and_shrink() {
                 .join_with_args(&[role], json!({ "entities": [CAT] }))
                 .await;
         }
-        at_rest(
-            cluster.node(0),
-            (0..size).filter(|at| stores(*at)).count(),
-            1,
-        )
-        .await;
+        let storage = (0..size).filter(|at| stores(*at)).count();
+        cluster.node(0).wait_at_rest(storage, 1, MOVED).await;
         told = end_phase(&format!("growth to {size} nodes"), began, writers, &told).await;
         table.push(idle_row(&cluster).await);
     }
@@ -227,7 +223,10 @@ async fn thirty_nodes_grow_from_three_lose_two_with_five_copies_and_shrink() {
     let mut later: Vec<usize> = (FIRST.len()..most).filter(|at| stores(*at)).collect();
     let (began, writers) = begin(&cluster, &told);
     printed(cluster.node(0), &["replicas", "5"]).await;
-    at_rest(cluster.node(0), FIRST.len() + later.len(), 2).await;
+    cluster
+        .node(0)
+        .wait_at_rest(FIRST.len() + later.len(), 2, MOVED)
+        .await;
     told = end_phase("from three copies to five", began, writers, &told).await;
 
     let (began, writers) = begin(&cluster, &told);
@@ -250,7 +249,10 @@ async fn thirty_nodes_grow_from_three_lose_two_with_five_copies_and_shrink() {
         printed(cluster.node(0), &["remove", &format!("app-{at}")]).await;
     }
     let left = FIRST.len() + later.len();
-    at_rest(cluster.node(0), left, if left >= 5 { 2 } else { 1 }).await;
+    cluster
+        .node(0)
+        .wait_at_rest(left, if left >= 5 { 2 } else { 1 }, MOVED)
+        .await;
     told = end_phase("the removal of both", began, writers, &told).await;
 
     let (began, writers) = begin(&cluster, &told);
@@ -262,7 +264,7 @@ async fn thirty_nodes_grow_from_three_lose_two_with_five_copies_and_shrink() {
             "node {at}"
         );
     }
-    let status = at_rest(cluster.node(0), FIRST.len(), 1).await;
+    let status = cluster.node(0).wait_at_rest(FIRST.len(), 1, MOVED).await;
     assert_eq!(status["nodes"]["up"], FIRST.len(), "{status}");
     told = end_phase("back to three copies on three nodes", began, writers, &told).await;
     assert_eq!(

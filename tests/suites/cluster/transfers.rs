@@ -9,7 +9,7 @@ use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
 
 use crate::CAT;
-use crate::growth::{MOVED, at_rest, printed};
+use crate::growth::{MOVED, printed};
 use crate::problems::{listed, status};
 use crate::state::ORDERS;
 
@@ -81,7 +81,7 @@ async fn a_transfer_shows_its_progress_and_is_a_problem_when_it_starts_again() {
     }
 
     eventually(MOVED, "the copy has arrived", async || {
-        let status = at_rest(cluster.node(0), 2, 0).await;
+        let status = cluster.node(0).wait_at_rest(2, 0, MOVED).await;
         let is_listed = crate::problems::of_kind(&status, "transfer-restarted").is_some();
         (status["transfers"] == json!([]) && !is_listed).then_some(())
     })

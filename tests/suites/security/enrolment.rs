@@ -204,11 +204,7 @@ async fn certificates_are_renewed_while_the_cluster_has_no_majority() {
             .ready()
     }))
     .await;
-    eventually(2 * TIMEOUT, "all groups have three voters", async || {
-        let status = first.get("/cluster/v1/status").send().await.json();
-        (status["mayFail"] == 1 && status["moves"] == 0).then_some(())
-    })
-    .await;
+    first.wait_at_rest(3, 1, 2 * TIMEOUT).await;
     let production = Production::join(first).await;
 
     for node in &mut others {
