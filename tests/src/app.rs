@@ -14,7 +14,7 @@ mod reply;
 mod server;
 
 use std::future::Future;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -34,6 +34,7 @@ pub use self::call::Call;
 pub use self::reply::Reply;
 pub use self::server::MAX_STREAMS;
 use self::server::{Handler, Route, ServingMode, StreamHandler, TestAppState, listen};
+use crate::ports;
 use crate::wait::{Gate, eventually};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -43,8 +44,6 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A response with a shorter body than its head declares.
 pub const TRUNCATED_RESPONSE: &str =
     "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 999\r\n\r\n\"ok\"";
-
-const ANY_PORT: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0));
 
 /// A running test app. Dropping it closes its port and all its connections.
 pub struct App {
@@ -66,7 +65,7 @@ impl App {
 
     /// Starts an app that serves `config` at `/dapr/config`.
     pub async fn configured(config: Value) -> Self {
-        Self::listening(config, ANY_PORT.port()).await
+        Self::listening(config, ports::free()).await
     }
 
     /// Starts an app on a specific port, for tests in which the app starts after its node.
@@ -84,7 +83,7 @@ impl App {
         Self::start(
             ServingMode::Tls(TlsAcceptor::from(Arc::new(tls))),
             config,
-            ANY_PORT,
+            reserved_address(),
         )
         .await
     }
@@ -95,7 +94,12 @@ impl App {
         config: Value,
         response: impl Fn(&str) -> Vec<u8> + Send + Sync + 'static,
     ) -> Self {
-        Self::start(ServingMode::Raw(Box::new(response)), config, ANY_PORT).await
+        Self::start(
+            ServingMode::Raw(Box::new(response)),
+            config,
+            reserved_address(),
+        )
+        .await
     }
 
     /// Starts an app that passes each connection to `script`, which reads and writes the bytes
@@ -107,7 +111,7 @@ impl App {
         Self::start(
             ServingMode::Script(Box::new(move |stream| Box::pin(script(stream)))),
             json!({}),
-            ANY_PORT,
+            reserved_address(),
         )
         .await
     }
@@ -340,6 +344,12 @@ impl Drop for App {
     fn drop(&mut self) {
         self.accept_task.abort();
     }
+}
+
+/// Returns a loopback address that no other test gets. The kernel would hand out the port of a dead
+/// app again, and its node would then reach the app of another test.
+fn reserved_address() -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free()))
 }
 
 /// Returns an id that no other test in this process uses.

@@ -18,6 +18,7 @@ pub use self::writers::{WriterLog, Writers, acknowledged, until_written};
 use crate::app::{App, Call, Reply};
 use crate::http::request;
 use crate::node::{Node, Setup};
+use crate::ports;
 use crate::slots::Slot;
 use crate::wait::TIMEOUT;
 
@@ -161,7 +162,7 @@ impl Cluster {
 
     /// Starts the app of a node, and returns it with the setup of that node.
     async fn start_app(&self, index: usize, config: Value) -> (App, Setup) {
-        let app = App::bind(config, SocketAddr::new(self.app_ip, 0)).await;
+        let app = App::bind(config, SocketAddr::new(self.app_ip, ports::free())).await;
         let setup = (self.prepare)(index, Setup::new(&format!("app-{index}")).app(&app));
         let node_address = setup.http();
         app.on("/actors/", move |call| {

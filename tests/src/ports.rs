@@ -2,7 +2,7 @@
 //!
 //! The ports are below the kernel's range for outgoing connections, so no client can take one
 //! between the choice and the bind. A test program reserves them in blocks until it ends, and never
-//! returns the same port twice. So no other test takes the port of a node while that node restarts.
+//! returns the same port twice. So no other test takes the port of a node or an app that is down.
 
 use std::net::{TcpListener, UdpSocket};
 use std::ops::Range;

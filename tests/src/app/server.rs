@@ -1,5 +1,6 @@
 //! The test app's server: accepts connections, records each request, and runs its handler.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -25,6 +26,7 @@ use super::Error;
 use super::call::Call;
 use super::reply::{self, Reply};
 use crate::raw::read_request;
+use crate::wait::{TIMEOUT, eventually};
 
 pub(super) type Handler = Box<dyn Fn(Call) -> BoxFuture<'static, Reply> + Send + Sync>;
 pub(super) type StreamHandler =
@@ -108,7 +110,7 @@ pub(super) async fn listen(
 ) -> (SocketAddr, JoinHandle<()>) {
     let (address_sender, address_receiver) = tokio::sync::oneshot::channel();
     let accept_task = crate::background().spawn(async move {
-        let listener = TcpListener::bind(address).await.expect("bind the app");
+        let listener = bind(address).await;
         address_sender
             .send(listener.local_addr().expect("know the own address"))
             .expect("the test waits");
@@ -118,6 +120,18 @@ pub(super) async fn listen(
         address_receiver.await.expect("the app is bound"),
         accept_task,
     )
+}
+
+/// Waits until the port is unused, and binds it. A child process that another test spawns has a
+/// copy of each socket until it executes its program, so a closed listener may live on that long.
+async fn bind(address: SocketAddr) -> TcpListener {
+    let try_bind = move || async move {
+        match TcpListener::bind(address).await {
+            Err(error) if error.kind() == ErrorKind::AddrInUse => None,
+            bound => Some(bound.expect("bind the app")),
+        }
+    };
+    eventually(TIMEOUT, &format!("{address} is unused"), try_bind).await
 }
 
 async fn accept(listener: TcpListener, inner: Arc<TestAppState>) {

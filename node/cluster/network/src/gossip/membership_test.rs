@@ -22,7 +22,7 @@ struct MemberNode {
 }
 
 fn socket() -> (UdpSocket, SocketAddr) {
-    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let socket = UdpSocket::bind(("127.0.0.1", callboard_tests::ports::free())).unwrap();
     let address = socket.local_addr().unwrap();
     (socket, address)
 }

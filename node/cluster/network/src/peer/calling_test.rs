@@ -338,13 +338,9 @@ async fn a_node_can_be_called_by_address_only() {
 #[tokio::test]
 async fn the_own_address_and_an_unused_address_are_not_called() {
     let a = PeerNode::new(1, echo());
-    let free = std::net::TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
     for address in [
         a.address.to_string(),
-        free.to_string(),
+        reserved_address(),
         "no address".to_owned(),
         String::new(),
     ] {

@@ -230,9 +230,7 @@ async fn a_link_that_was_cut_is_made_again_at_once() {
 #[tokio::test]
 async fn a_call_waits_for_a_link_but_not_for_long() {
     let a = PeerNode::new(1, PeerHandlers::new());
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    drop(listener);
+    let address = reserved_address();
     a.peers
         .directory()
         .set(identity(2).node, vec![address.clone()]);

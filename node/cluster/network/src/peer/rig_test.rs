@@ -56,13 +56,18 @@ pub(super) struct PeerNode {
     pub address: SocketAddr,
 }
 
+/// Returns an address that no other test gets, even while nothing listens on it.
+pub fn reserved_address() -> String {
+    format!("127.0.0.1:{}", callboard_tests::ports::free())
+}
+
 impl PeerNode {
     pub fn new(node: u64, handlers: PeerHandlers) -> Self {
         Self::with_config(identity(node), config(), handlers)
     }
 
     pub fn with_config(identity: NodeIdentity, config: PeerConfig, handlers: PeerHandlers) -> Self {
-        Self::bind("127.0.0.1:0", identity, config, handlers)
+        Self::bind(&reserved_address(), identity, config, handlers)
     }
 
     pub fn bind(

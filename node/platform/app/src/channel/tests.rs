@@ -864,7 +864,11 @@ async fn a_reported_exit_of_the_process_counts_at_once() {
 #[tokio::test]
 async fn an_app_that_listens_only_on_the_ipv6_loopback_address_is_found() {
     let tasks = Tasks::new();
-    let app = App::bind(json!({"entities": ["cat"]}), "[::1]:0".parse().unwrap()).await;
+    let address = (
+        std::net::Ipv6Addr::LOCALHOST,
+        callboard_tests::ports::free(),
+    );
+    let app = App::bind(json!({"entities": ["cat"]}), address.into()).await;
     app.respond_with("/x", 200, "ok");
     let rig = AppChannelRig::new(tasks, config(&app));
     rig.until(|view| view.hosted.is_some()).await;
