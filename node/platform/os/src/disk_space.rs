@@ -7,7 +7,7 @@
 //! | free | the disk is | what follows |
 //! |---|---|---|
 //! | less than the reserve | short | owners on this node refuse to store more |
-//! | less than half of it | full | the local replicas accept no more entries with data from other nodes, and only small snapshots |
+//! | less than 3/4 of it | full | the local replicas accept no more entries with data from other nodes, and only small snapshots |
 //!
 //! Space that overdue compactions and unapplied entries will need does not count as free.
 //!
@@ -168,7 +168,7 @@ impl DiskMonitor {
         self.0.is_short.load(Ordering::Relaxed)
     }
 
-    /// Whether less than half of the reserve is free.
+    /// Whether less than 3/4 of the reserve is free.
     pub fn is_full(&self) -> bool {
         self.0.is_full.load(Ordering::Relaxed)
     }
@@ -203,7 +203,7 @@ impl DiskMonitor {
             .load(Ordering::Relaxed)
             .saturating_mul(WRITE_AMPLIFICATION);
         let would_fill =
-            |space: DiskSpace| space.free.saturating_sub(expected) < space.reserve / 4 * 3;
+            |space: DiskSpace| space.free.saturating_sub(expected) < full_below(space.reserve);
 
         self.is_short()
             || self.0.space.read().is_some_and(would_fill)
@@ -315,7 +315,7 @@ impl DiskMonitor {
             None => {}
         }
 
-        if update_flag(&self.0.is_full, reserve / 2, reserve) == Some(true) {
+        if update_flag(&self.0.is_full, full_below(reserve), reserve) == Some(true) {
             tracing::error!(
                 %dir,
                 free_mib,
@@ -323,6 +323,12 @@ impl DiskMonitor {
             );
         }
     }
+}
+
+/// Returns the free bytes below which a disk accepts no more data: enough to finish a compaction in
+/// each of the two stores. Both may be running when the writes stop.
+fn full_below(reserve: u64) -> u64 {
+    reserve / 4 * 3
 }
 
 /// Returns the total size of the files under a directory. Unreadable entries count as 0.
@@ -351,7 +357,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_short_below_its_reserve_and_full_below_half_of_that() {
+    fn a_disk_is_short_below_its_reserve_and_full_below_three_quarters_of_that() {
         let (room, dir) = (DiskMonitor::default(), Path::new("/"));
         let look = |free: u64, size: u64| {
             room.record(dir, Some((free << 20, size << 20)));
@@ -364,8 +370,8 @@ mod tests {
             (159, short),
             (161, enough),
             (127, short),
-            (65, short),
-            (63, full),
+            (97, short),
+            (95, full),
         ];
         for (free, state) in looks
             .into_iter()
