@@ -143,14 +143,19 @@ pub async fn open_with(config: GroupsConfig, stores: StorePair) -> Result<Groups
     .await
 }
 
+/// Forms a cluster of this one node.
+pub async fn bootstrap(groups: &Groups, partitions: u32) {
+    groups
+        .bootstrap(settings(partitions), node_record(), NOW)
+        .await
+        .expect("the cluster forms");
+}
+
 /// Starts a single node, which bootstraps its cluster if the stores are empty.
 pub async fn start(stores: StorePair, partitions: u32) -> Groups {
     let groups = open(stores).await;
     if groups.needs_cluster() {
-        groups
-            .bootstrap(settings(partitions), node_record(), NOW)
-            .await
-            .expect("the cluster forms");
+        bootstrap(&groups, partitions).await;
     }
     groups
 }

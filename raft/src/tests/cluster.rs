@@ -73,11 +73,7 @@ impl Cluster {
         };
 
         cluster.open(node(1), MemoryDisk::new()).await;
-        cluster
-            .groups(1)
-            .bootstrap(settings(partitions), node_record(), NOW)
-            .await
-            .expect("the cluster forms");
+        bootstrap(cluster.groups(1), partitions).await;
 
         for number in 2..=count {
             cluster.join(number).await;

@@ -237,10 +237,7 @@ async fn a_leader_goes_on_while_its_state_store_stalls_and_counts_what_it_has_no
     )
     .await
     .unwrap();
-    groups
-        .bootstrap(settings(1), node_record(), NOW)
-        .await
-        .unwrap();
+    bootstrap(&groups, 1).await;
     let partition = first_partition(&groups);
     let epoch = claim(&partition).await.epoch();
     let (stalled, mut writes) = (stall.lock().await, Vec::new());

@@ -14,10 +14,7 @@ use crate::StartError;
 async fn an_empty_directory_holds_no_groups_until_a_cluster_is_formed() {
     let groups = open(MemoryDisk::new().open()).await;
     assert!(groups.needs_cluster() && groups.partitions().is_empty());
-    groups
-        .bootstrap(settings(4), node_record(), NOW)
-        .await
-        .unwrap();
+    bootstrap(&groups, 4).await;
     assert!(!groups.needs_cluster());
     assert_eq!(
         groups
@@ -68,10 +65,7 @@ async fn the_status_shows_a_write_as_applied_before_it_is_acknowledged() {
     let groups = Groups::open(config(), stores, probe.clone(), Arc::new(NoPeers))
         .await
         .unwrap();
-    groups
-        .bootstrap(settings(1), node_record(), NOW)
-        .await
-        .unwrap();
+    bootstrap(&groups, 1).await;
     let partition = first_partition(&groups);
     let lease = claim(&partition).await;
 

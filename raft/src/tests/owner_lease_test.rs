@@ -67,10 +67,7 @@ async fn the_lease_of_an_idle_sole_voter_does_not_lapse() {
         Duration::from_millis(30),
     );
     let groups = open_with(config, MemoryDisk::new().open()).await.unwrap();
-    groups
-        .bootstrap(settings(1), node_record(), NOW)
-        .await
-        .unwrap();
+    bootstrap(&groups, 1).await;
     let lease = claim(&first_partition(&groups)).await;
     let lapse = tokio::time::timeout(Duration::from_millis(300), lease.ended()).await;
     assert!(lapse.is_err(), "it ended");
@@ -105,10 +102,7 @@ async fn proposals_beyond_the_limit_are_refused_and_abandoned_ones_still_count()
     let mut config = config();
     config.max_proposals = 2;
     let groups = open_with(config, memory.open()).await.unwrap();
-    groups
-        .bootstrap(settings(1), node_record(), NOW)
-        .await
-        .unwrap();
+    bootstrap(&groups, 1).await;
     let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     memory.hold_commits();

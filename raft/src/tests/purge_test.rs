@@ -105,10 +105,7 @@ async fn a_number_of_log_bytes_starts_a_flush() {
     let mut config = config();
     config.flush_bytes = 4_096;
     let groups = open_with(config, memory.open()).await.unwrap();
-    groups
-        .bootstrap(settings(1), node_record(), NOW)
-        .await
-        .unwrap();
+    bootstrap(&groups, 1).await;
     let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     write(&partition, &lease, 0..200).await;

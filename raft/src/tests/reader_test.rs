@@ -481,10 +481,7 @@ async fn effects_are_reported_in_order_and_after_their_rows() {
     )
     .await
     .unwrap();
-    groups
-        .bootstrap(settings(1), node_record(), NOW)
-        .await
-        .unwrap();
+    bootstrap(&groups, 1).await;
     let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     apply(
