@@ -335,28 +335,18 @@ fn parse_ip(hex: &str) -> Option<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use callboard_tests::wait::{TIMEOUT, eventually};
-
     use super::*;
 
-    #[tokio::test]
-    async fn the_process_of_a_socket_is_found() {
+    #[test]
+    fn the_process_of_a_socket_is_found() {
         let (localhost, own) = (IpAddr::V4(Ipv4Addr::LOCALHOST), std::process::id());
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let holder = find(PortTransport::Tcp, localhost, port).unwrap();
         assert_eq!(holder.pid, own);
         assert!(!holder.command.is_empty());
-
-        // A child that another test spawns has a copy of the socket until it executes its program.
         drop(listener);
-        eventually(TIMEOUT, "the port has no holder", async || {
-            find(PortTransport::Tcp, localhost, port)
-                .is_none()
-                .then_some(())
-        })
-        .await;
-
+        assert_eq!(find(PortTransport::Tcp, localhost, port), None);
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let port = socket.local_addr().unwrap().port();
         assert_eq!(
