@@ -47,6 +47,12 @@ impl DiskPlan {
         STORES * (self.flush_bytes() + self.compaction_bytes())
     }
 
+    /// The free bytes below which a disk accepts no more data: enough to finish a compaction in
+    /// each of the two stores. Both may be running when the writes stop.
+    pub fn full_below(self) -> u64 {
+        STORES * self.compaction_bytes()
+    }
+
     /// The bytes that a store needs beyond the reserve, given the size of its next compaction.
     pub fn compaction_debt(self, next_compaction: u64) -> u64 {
         next_compaction.saturating_sub(self.compaction_bytes())

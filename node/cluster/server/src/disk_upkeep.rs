@@ -171,7 +171,7 @@ impl DiskUpkeep {
         loop {
             let is_low_on_space = |(free, size)| {
                 let plan = DiskPlan::new(size);
-                free < plan.reserve() / 4 * 3 + self.joined.groups().compaction_debt(plan)
+                free < plan.full_below() + self.joined.groups().compaction_debt(plan)
             };
             let should_pause = self.disk.is_full()
                 && free_and_total_bytes(&self.joined.local.dir).is_some_and(is_low_on_space);

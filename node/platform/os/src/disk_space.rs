@@ -58,7 +58,7 @@ struct DiskMonitorState {
 #[derive(Debug, Clone, Copy)]
 struct DiskSpace {
     free: u64,
-    reserve: u64,
+    plan: DiskPlan,
 }
 
 /// The Raft groups that this node leads, and that the disks of other nodes limit.
@@ -178,10 +178,9 @@ impl DiskMonitor {
     ///
     /// They leave 3/8 of the reserve free, which is enough for one compaction.
     pub fn space_for_backlog(&self) -> Option<u64> {
-        self.0
-            .space
-            .read()
-            .map(|space| space.free.saturating_sub(space.reserve / 8 * 3) / WRITE_AMPLIFICATION)
+        self.0.space.read().map(|space| {
+            space.free.saturating_sub(space.plan.reserve() / 8 * 3) / WRITE_AMPLIFICATION
+        })
     }
 
     /// Returns how many bytes snapshots may use, or `None` if the free space is unknown.
@@ -191,7 +190,10 @@ impl DiskMonitor {
     pub fn space_for_snapshots(&self, dir: &Path) -> Option<u64> {
         let space = (*self.0.space.read())?;
         let (free, _size) = free_and_total_bytes(dir)?;
-        Some(free.min(space.free).saturating_sub(space.reserve / 2))
+        Some(
+            free.min(space.free)
+                .saturating_sub(space.plan.reserve() / 2),
+        )
     }
 
     /// Whether a group that this node leads must not store more. There is no space here or on most
@@ -203,7 +205,7 @@ impl DiskMonitor {
             .load(Ordering::Relaxed)
             .saturating_mul(WRITE_AMPLIFICATION);
         let would_fill =
-            |space: DiskSpace| space.free.saturating_sub(expected) < full_below(space.reserve);
+            |space: DiskSpace| space.free.saturating_sub(expected) < space.plan.full_below();
 
         self.is_short()
             || self.0.space.read().is_some_and(would_fill)
@@ -277,18 +279,18 @@ impl DiskMonitor {
 
     /// The free bytes above the reserve.
     fn headroom(&self) -> u64 {
-        self.0
-            .space
-            .read()
-            .map_or(u64::MAX, |space| space.free.saturating_sub(space.reserve))
+        self.0.space.read().map_or(u64::MAX, |space| {
+            space.free.saturating_sub(space.plan.reserve())
+        })
     }
 
     /// Records the result of a check, and logs changes of state. `space` is the free bytes and the
     /// size of the disk, if known.
     fn record(&self, dir: &Path, space: Option<(u64, u64)>) {
         let Some((free, size)) = space else { return };
-        let reserve = DiskPlan::new(size).reserve();
-        *self.0.space.write() = Some(DiskSpace { free, reserve });
+        let plan = DiskPlan::new(size);
+        let reserve = plan.reserve();
+        *self.0.space.write() = Some(DiskSpace { free, plan });
 
         // A flag is cleared only when there is clearly more space, or partitions would move back
         // and forth. The closure returns the flag's new value if it has changed.
@@ -315,7 +317,7 @@ impl DiskMonitor {
             None => {}
         }
 
-        if update_flag(&self.0.is_full, full_below(reserve), reserve) == Some(true) {
+        if update_flag(&self.0.is_full, plan.full_below(), reserve) == Some(true) {
             tracing::error!(
                 %dir,
                 free_mib,
@@ -323,12 +325,6 @@ impl DiskMonitor {
             );
         }
     }
-}
-
-/// Returns the free bytes below which a disk accepts no more data: enough to finish a compaction in
-/// each of the two stores. Both may be running when the writes stop.
-fn full_below(reserve: u64) -> u64 {
-    reserve / 4 * 3
 }
 
 /// Returns the total size of the files under a directory. Unreadable entries count as 0.
