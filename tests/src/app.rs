@@ -83,7 +83,7 @@ impl App {
         Self::start(
             ServingMode::Tls(TlsAcceptor::from(Arc::new(tls))),
             config,
-            reserved_address(),
+            ports::free_address(),
         )
         .await
     }
@@ -97,7 +97,7 @@ impl App {
         Self::start(
             ServingMode::Raw(Box::new(response)),
             config,
-            reserved_address(),
+            ports::free_address(),
         )
         .await
     }
@@ -111,7 +111,7 @@ impl App {
         Self::start(
             ServingMode::Script(Box::new(move |stream| Box::pin(script(stream)))),
             json!({}),
-            reserved_address(),
+            ports::free_address(),
         )
         .await
     }
@@ -344,12 +344,6 @@ impl Drop for App {
     fn drop(&mut self) {
         self.accept_task.abort();
     }
-}
-
-/// Returns a loopback address that no other test gets. The kernel would hand out the port of a dead
-/// app again, and its node would then reach the app of another test.
-fn reserved_address() -> SocketAddr {
-    SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free()))
 }
 
 /// Returns an id that no other test in this process uses.

@@ -4,7 +4,7 @@
 //! between the choice and the bind. A test program reserves them in blocks until it ends, and never
 //! returns the same port twice. So no other test takes the port of a node or an app that is down.
 
-use std::net::{TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 
 use parking_lot::Mutex;
@@ -41,6 +41,12 @@ pub fn free() -> u16 {
         blocks.push(block);
         *unused = first..first + BLOCK_SIZE as u16;
     }
+}
+
+/// Returns a loopback address with a [`free`] port. Use it in place of port 0 for a server that
+/// stops during the test: the kernel would give its port to another test.
+pub fn free_address() -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, free()))
 }
 
 /// Reserves two free ports that are `distance` apart, and returns the lower one. `distance` must be

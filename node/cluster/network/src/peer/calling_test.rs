@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_tests::ports;
 use callboard_types::{ErrorClass, NodeId};
 use futures_util::future::{join_all, poll_immediate};
 
@@ -340,7 +341,7 @@ async fn the_own_address_and_an_unused_address_are_not_called() {
     let a = PeerNode::new(1, echo());
     for address in [
         a.address.to_string(),
-        reserved_address(),
+        ports::free_address().to_string(),
         "no address".to_owned(),
         String::new(),
     ] {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_tests::ports;
 use futures_util::future::{join_all, poll_immediate};
 
 use super::rig_test::*;
@@ -230,7 +231,7 @@ async fn a_link_that_was_cut_is_made_again_at_once() {
 #[tokio::test]
 async fn a_call_waits_for_a_link_but_not_for_long() {
     let a = PeerNode::new(1, PeerHandlers::new());
-    let address = reserved_address();
+    let address = ports::free_address().to_string();
     a.peers
         .directory()
         .set(identity(2).node, vec![address.clone()]);

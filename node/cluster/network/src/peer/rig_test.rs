@@ -13,6 +13,7 @@ use callboard_base::tasks::Tasks;
 use callboard_proto::peer::frame::Content;
 use callboard_proto::peer::peer_client::PeerClient;
 use callboard_proto::peer::{Frame, Frames, Hello};
+use callboard_tests::ports;
 use callboard_types::{ClusterId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -56,18 +57,14 @@ pub(super) struct PeerNode {
     pub address: SocketAddr,
 }
 
-/// Returns an address that no other test gets, even while nothing listens on it.
-pub fn reserved_address() -> String {
-    format!("127.0.0.1:{}", callboard_tests::ports::free())
-}
-
 impl PeerNode {
     pub fn new(node: u64, handlers: PeerHandlers) -> Self {
         Self::with_config(identity(node), config(), handlers)
     }
 
     pub fn with_config(identity: NodeIdentity, config: PeerConfig, handlers: PeerHandlers) -> Self {
-        Self::bind(&reserved_address(), identity, config, handlers)
+        let address = ports::free_address().to_string();
+        Self::bind(&address, identity, config, handlers)
     }
 
     pub fn bind(
