@@ -23,7 +23,9 @@ use crate::load::{ArrivalModel, LoadOutcome, RepeatMode};
 use crate::report::{self, BenchReport, DerivedFigure, ScenarioRun};
 use crate::scenario::{self, Scenario};
 use crate::server_load::{ServerRun, table};
-use crate::workflow_worker::{self, ACTIVITIES, HubClient, RETRY_DELAY, WORKFLOW_NAME};
+use crate::workflow_worker::{
+    self, ACTIVITIES, HubClient, RETRY_DELAY, SidecarChannel, WORKFLOW_NAME,
+};
 use crate::{app, counters, measurement, usage};
 
 /// The name of this measurement on the command line.
@@ -33,6 +35,8 @@ pub const SUBCOMMAND: &str = "workflow";
 const STEPS: i32 = ACTIVITIES + 1;
 /// How long the sidecar may take to become ready, and to run one instance.
 const MAX_WAIT: Duration = Duration::from_secs(60);
+/// How long one check of its readiness may take.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const NOTES: &str = "
 A request of `workflow` is one instance with five activities in a row, from its start to its checked output.
@@ -114,13 +118,13 @@ pub fn run(args: &WorkflowBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
             args,
             deployment: deployments.first(),
             metrics,
-            client: connect()?,
+            channel: connect()?,
             prefix,
             instances_started: Cell::new(0),
         };
 
         let mut worker = JoinSet::new();
-        worker.spawn(workflow_worker::serve(connect()?));
+        worker.spawn(workflow_worker::serve(HubClient::new(connect()?)));
         tokio::select! {
             Some(error) = worker.join_next() => Err(error?),
             report = bench.measure() => report,
@@ -134,7 +138,7 @@ struct WorkflowBench<'a> {
     /// The node that this program has started.
     deployment: Option<&'a BenchDeployment>,
     metrics: Option<SocketAddr>,
-    client: HubClient,
+    channel: SidecarChannel,
     /// The prefix of all instance ids, unique to this measurement.
     prefix: String,
     instances_started: Cell<i64>,
@@ -183,13 +187,10 @@ impl WorkflowBench<'_> {
         })
     }
 
-    /// Retries an instance until one completes.
-    ///
-    /// Dapr refuses a start until its placement service knows the worker, so only a whole instance
-    /// proves readiness.
+    /// Waits until the sidecar has registered the worker, and has completed an instance.
     async fn wait_until_ready(&self) -> anyhow::Result<()> {
         let started = Instant::now();
-        while let Err(status) = self.run_instance(self.next_number()).await {
+        while let Err(status) = self.probe().await {
             let is_transient = !matches!(
                 status.code(),
                 Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented
@@ -201,6 +202,21 @@ impl WorkflowBench<'_> {
             tokio::time::sleep(RETRY_DELAY).await;
         }
         Ok(())
+    }
+
+    /// Checks once whether the sidecar is ready.
+    ///
+    /// Dapr may never run an instance that was started before the worker was registered. And its
+    /// placement service learns of the worker a little later, so only a whole instance is proof.
+    async fn probe(&self) -> Result<(), Status> {
+        let probe = async {
+            workflow_worker::check_registered(self.channel.clone()).await?;
+            self.run_instance(self.next_number()).await.map(drop)
+        };
+
+        tokio::time::timeout(PROBE_TIMEOUT, probe)
+            .await
+            .unwrap_or_else(|_| Err(Status::deadline_exceeded("the instance has not ended")))
     }
 
     /// Measures one run, and returns it with the number of commits per instance, if known.
@@ -321,7 +337,7 @@ impl WorkflowBench<'_> {
         &self,
         number: i64,
     ) -> impl Future<Output = Result<WorkflowState, Status>> + use<> {
-        let mut client = self.client.clone();
+        let mut client = HubClient::new(self.channel.clone());
         let instance_id = format!("{}-{number}", self.prefix);
         let wait = GetInstanceRequest {
             instance_id: instance_id.clone(),

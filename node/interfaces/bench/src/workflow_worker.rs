@@ -8,6 +8,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use callboard_proto::dapr::runtime::GetMetadataRequest;
+use callboard_proto::dapr::runtime::dapr_client::DaprClient;
 use callboard_proto::taskhub::history_event::EventType;
 use callboard_proto::taskhub::task_hub_sidecar_service_client::TaskHubSidecarServiceClient;
 use callboard_proto::taskhub::work_item::Request;
@@ -17,6 +19,7 @@ use callboard_proto::taskhub::{
     OrchestrationStatus, ScheduleTaskAction, WorkItem, WorkflowAction, WorkflowRequest,
     WorkflowResponse,
 };
+use tonic::Status;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::interceptor::{InterceptedService, Interceptor};
 use tonic::transport::{Channel, Endpoint};
@@ -28,8 +31,10 @@ pub const ACTIVITIES: i32 = 5;
 /// The delay before the next attempt to reach a sidecar.
 pub const RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// A gRPC connection to a sidecar.
+pub type SidecarChannel = InterceptedService<Channel, SidecarToken>;
 /// A client of a sidecar's workflow service.
-pub type HubClient = TaskHubSidecarServiceClient<InterceptedService<Channel, SidecarToken>>;
+pub type HubClient = TaskHubSidecarServiceClient<SidecarChannel>;
 
 /// Adds the API token to each call.
 #[derive(Debug, Clone)]
@@ -46,22 +51,35 @@ impl Interceptor for SidecarToken {
     }
 }
 
-/// Creates a client with its own connection, which is opened lazily.
+/// Creates a connection, which is opened lazily.
 ///
 /// # Errors
 ///
 /// The token has invalid characters.
-pub fn connect(address: SocketAddr, token: Option<&str>) -> anyhow::Result<HubClient> {
+pub fn connect(address: SocketAddr, token: Option<&str>) -> anyhow::Result<SidecarChannel> {
     let token = SidecarToken(
         token
             .map(str::parse)
             .transpose()
             .context("DAPR_API_TOKEN")?,
     );
-    Ok(TaskHubSidecarServiceClient::with_interceptor(
-        Endpoint::try_from(format!("http://{address}"))?.connect_lazy(),
-        token,
-    ))
+    let channel = Endpoint::try_from(format!("http://{address}"))?.connect_lazy();
+    Ok(InterceptedService::new(channel, token))
+}
+
+/// Fails with `Unavailable` until the sidecar's metadata counts a connected worker. A version of
+/// Dapr that does not count workers passes.
+pub async fn check_registered(channel: SidecarChannel) -> tonic::Result<()> {
+    let metadata = DaprClient::new(channel)
+        .get_metadata(GetMetadataRequest::default())
+        .await?;
+
+    match metadata.into_inner().workflows {
+        Some(workflows) if workflows.connected_workers == 0 => {
+            Err(Status::unavailable("it has not registered the worker"))
+        }
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Handles work items until one belongs to a different workflow. That item is left to the app's own
