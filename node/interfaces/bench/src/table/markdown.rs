@@ -46,6 +46,7 @@ const fn displayed_figures(row: BenchRow) -> (&'static [BenchFigure], usize) {
         BenchRow::Proxy => (&[Rate, Micros, Switches], 0),
         BenchRow::Nginx => (&[Rate, H, Switches], 0),
         BenchRow::Call
+        | BenchRow::GrpcCall
         | BenchRow::Turn
         | BenchRow::TurnThree
         | BenchRow::Hot

@@ -194,8 +194,12 @@ async fn run_load_rounds(
     results: &mut TableResults,
 ) -> anyhow::Result<()> {
     // A row with a prerequisite finds its actors already active.
-    let calls_all_actors =
-        |row: BenchRow| matches!(scenario(row), Some(Scenario::Noop | Scenario::ReadWrite));
+    let calls_all_actors = |row: BenchRow| {
+        matches!(
+            scenario(row),
+            Some(Scenario::Noop | Scenario::GrpcNoop | Scenario::ReadWrite)
+        )
+    };
     if rows
         .iter()
         .any(|row| row.prerequisite().is_none() && calls_all_actors(*row))
@@ -327,6 +331,7 @@ async fn run_round(
 const fn scenario(row: BenchRow) -> Option<Scenario> {
     match row {
         BenchRow::Call | BenchRow::CallP99 => Some(Scenario::Noop),
+        BenchRow::GrpcCall => Some(Scenario::GrpcNoop),
         BenchRow::Turn | BenchRow::TurnP99 | BenchRow::TurnThree | BenchRow::TurnThreeP50 => {
             Some(Scenario::ReadWrite)
         }

@@ -2,8 +2,8 @@
 //! measured.
 
 use BenchRow::{
-    Call, CallP99, Hot, HotTurnEnd, Idle, IdleAfter, Ingress, Nginx, Proxy, Turn, TurnP99,
-    TurnThree, TurnThreeP50,
+    Call, CallP99, GrpcCall, Hot, HotTurnEnd, Idle, IdleAfter, Ingress, Nginx, Proxy, Turn,
+    TurnP99, TurnThree, TurnThreeP50,
 };
 
 /// One row. The table shows them in this order.
@@ -14,6 +14,8 @@ pub enum BenchRow {
     Proxy,
     /// An actor call without state
     Call,
+    /// The same over gRPC
+    GrpcCall,
     /// A turn that reads and writes state
     Turn,
     /// The same on three nodes
@@ -55,7 +57,7 @@ pub enum NodeSetup {
 const ORDER: [(NodeSetup, &[&[BenchRow]]); 4] = [
     (
         NodeSetup::Standalone,
-        &[&[Call, Turn, Hot], &[CallP99, TurnP99]],
+        &[&[Call, GrpcCall, Turn, Hot], &[CallP99, TurnP99]],
     ),
     (NodeSetup::CommitAtTurnEnd, &[&[HotTurnEnd]]),
     (
@@ -94,6 +96,7 @@ impl BenchRow {
         match self {
             Proxy => "plain hyper proxy",
             Call => "actor call without state",
+            GrpcCall => "actor call over gRPC",
             Turn => "turn that reads and writes state",
             TurnThree => "turn on three nodes (all three summed)",
             TurnThreeP50 => "turn on three nodes, one connection",
@@ -114,8 +117,8 @@ impl BenchRow {
             CallP99 => Some(Call),
             TurnP99 => Some(Turn),
             IdleAfter => Some(TurnThree),
-            Proxy | Call | Turn | TurnThree | TurnThreeP50 | Hot | HotTurnEnd | Idle | Nginx
-            | Ingress => None,
+            Proxy | Call | GrpcCall | Turn | TurnThree | TurnThreeP50 | Hot | HotTurnEnd | Idle
+            | Nginx | Ingress => None,
         }
     }
 
