@@ -17,7 +17,7 @@ SEEDS ?= 500
 DOSE ?= full
 
 .PHONY: help tools binaries build dist install test test-all test-crate test-one sim sdk sdk-all pictures conversations mutants \
-	rehearsal faults faults-small faults-full soak demo bench bench-limits fuzz fmt lint audit package test-image image chart check-version push-image publish ci
+	rehearsal faults faults-small faults-full soak demo bench cost bench-limits fuzz fmt lint audit package test-image image chart check-version push-image publish ci
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 18
@@ -140,6 +140,10 @@ bench: dist ## speed of the shipped binary: a node, three nodes and the ingress 
 	@$(SHIPPED) bench workflow
 	@$(PROGRESS) cargo bench --locked -p callboard-bench --bench peer
 	@$(MAKE) --no-print-directory bench-limits
+
+cost: build ## instructions, allocations, system calls and context switches of a request, with their change; rewrites tests/COST.md
+	@.ci/packages valgrind
+	@$(RELEASE) bench cost --record tests/COST.md
 
 bench-limits: build ## the tests with an upper limit on real time, one at a time, with the optimised binary (needs an idle machine)
 	@.ci/packages nftables faketime

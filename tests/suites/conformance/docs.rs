@@ -433,6 +433,28 @@ fn the_bench_measures_a_node_that_it_has_started() {
     );
 }
 
+#[test]
+fn the_bench_records_the_cost_of_a_call_and_shows_its_change() {
+    let folder = tempfile::tempdir().unwrap();
+    let record = folder.path().join("COST.md");
+    std::fs::write(
+        &record,
+        "| actor call without state | 7 | | | | 1,000,000 |\n",
+    )
+    .unwrap();
+
+    let record_flag = format!("--record={}", record.display());
+    let brief = ["--rows=call", "--duration=200ms", "--no-valgrind"];
+    let table = printed(&[&["bench", "cost", &record_flag][..], &brief].concat());
+
+    assert!(table.contains(" %) |"), "{table}");
+    let recorded = std::fs::read_to_string(record).unwrap();
+    assert!(
+        recorded.contains("| 7.0 ") && !recorded.contains("1,000,000"),
+        "{recorded}"
+    );
+}
+
 /// A commit cannot be faster than one round trip, unless the nodes have found a way past their
 /// relays.
 #[test]

@@ -1,5 +1,6 @@
 //! The flags of `callboard-bench`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ const AFTER_HELP: &str = "\
 Without arguments, `callboard bench` prints a table of the main jobs of a node, like `callboard bench table`.
 `callboard bench registry` measures the service registry, `callboard bench ingress` the HTTP ingress,
 `callboard bench pubsub` publishes and deliveries, `callboard bench workflow` workflows, and
-`callboard bench scaling` clusters on a slow network. These six have flags of their own.
+`callboard bench scaling` clusters on a slow network. `callboard bench cost` counts the instructions
+and system calls of a request. Each of these has flags of its own.
 
 The closed loop sends each request after the response to the last one, and shows throughput. The open
 loop sends requests at a fixed rate, and shows latency, counted from the time the request was due.
@@ -32,6 +34,9 @@ pub struct BenchArgs {
     /// The binary of the started nodes. `None`: the one beside this program.
     #[arg(skip)]
     pub binary: Option<PathBuf>,
+    /// The command that runs this binary, such as a profiler. Empty: none.
+    #[arg(skip)]
+    pub wrapper: Vec<OsString>,
     /// With --self: also start a cluster of N nodes, and compare it with the single node
     #[arg(long, value_name = "N", requires = "own",
           value_parser = clap::value_parser!(u8).range(3..=9))]

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use callboard_actors_core::hosts;
 use callboard_os::app_process;
 use callboard_os::app_process::{AppGroup, AppOutput};
 use callboard_os::discovery::{NodeRegistry, RunningNode, api_authority};
@@ -17,6 +16,7 @@ use callboard_os::env::ProcessEnv;
 
 use crate::app::EchoProtocol;
 use crate::args::BenchArgs;
+use crate::cluster_api::ClusterApi;
 use crate::http;
 use crate::scenario::{Scenario, SidecarTarget};
 
@@ -183,12 +183,9 @@ impl BenchDeployment {
         )
         .await?;
 
-        wait_until_settled(deployment.targets[0].dapr).await?;
-
-        // Until the hosts count as stable, all new actors go to the first app, and would move to
-        // their owners during the measurement.
-        tokio::time::sleep(hosts::HOST_WARMUP).await;
-        Ok(())
+        ClusterApi::new(deployment.targets[0].dapr)
+            .wait_until_settled(nodes.into())
+            .await
     }
 
     /// Adds a deployment that has only a data directory. Start its nodes with
@@ -227,8 +224,7 @@ impl BenchDeployment {
         variables: &[(String, String)],
         on_spawn: impl FnOnce(u32),
     ) -> anyhow::Result<(SidecarTarget, SocketAddr)> {
-        let root = self.directory.as_ref().context("the place has no folder")?;
-        let directory = std::path::absolute(root.join(launch.name))?;
+        let directory = self.isolated_directory(launch.name)?;
         std::fs::create_dir(&directory).with_context(|| format!("make {}", directory.display()))?;
 
         // Nodes find each other through files in the runtime directory, so this one gets its own.
@@ -254,12 +250,27 @@ impl BenchDeployment {
             launch.name,
         )
         .await?;
+        self.processes.push(entry.pid);
+
         let mut discovered = Self::from_nodes(args, env, launch.app.unwrap_or_default(), &[entry])?;
         let (Some(target), Some(metrics)) = (discovered.targets.pop(), discovered.metrics.pop())
         else {
             bail!("the node has no metrics");
         };
         Ok((target, metrics))
+    }
+
+    /// Returns the folder of an isolated node. It is also the node's `XDG_RUNTIME_DIR`.
+    ///
+    /// # Errors
+    ///
+    /// The deployment has no directory.
+    pub fn isolated_directory(&self, node_name: &str) -> anyhow::Result<PathBuf> {
+        let root = self
+            .directory
+            .as_ref()
+            .context("the deployment has no folder")?;
+        Ok(std::path::absolute(root.join(node_name))?)
     }
 
     /// Adds this deployment to the list of those that are stopped at the end.
@@ -399,6 +410,15 @@ pub fn default_binary() -> anyhow::Result<PathBuf> {
         .with_file_name("callboard"))
 }
 
+/// Returns the path of the binary whose nodes are started.
+///
+/// # Errors
+///
+/// See [`default_binary`].
+pub fn node_binary(args: &BenchArgs) -> anyhow::Result<PathBuf> {
+    args.binary.clone().map_or_else(default_binary, Ok)
+}
+
 /// Returns a unique name for the cluster and the apps of a deployment.
 pub fn next_id() -> String {
     format!(
@@ -415,11 +435,9 @@ fn spawn_node(
     data: &Path,
     variables: &[(String, String)],
 ) -> anyhow::Result<AppGroup> {
-    let binary = match &args.binary {
-        Some(path) => path.clone().into_os_string(),
-        None => default_binary()?.into_os_string(),
-    };
-    let mut argv: Vec<OsString> = vec![binary, "run".into(), "--data-dir".into(), data.into()];
+    let binary = node_binary(args)?.into_os_string();
+    let mut argv = args.wrapper.clone();
+    argv.extend([binary, "run".into(), "--data-dir".into(), data.into()]);
     let flags = [
         format!("--node-name={}", launch.name),
         format!("--app-id={}", launch.app_id),
@@ -534,32 +552,6 @@ async fn wait_until_ready(registry: &NodeRegistry, name: &str) -> anyhow::Result
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Returns whether a cluster status reports partitions that are moving or splitting.
-pub fn is_changing(status: &serde_json::Value) -> bool {
-    status["moves"] != 0 || !status["partitions"]["splittingTo"].is_null()
-}
-
-/// Waits until the cluster tolerates the failure of a node, and moves no more partitions.
-async fn wait_until_settled(address: SocketAddr) -> anyhow::Result<()> {
-    let request = http::request("GET", "/cluster/v1/status", &address.to_string(), &[], b"");
-    let started = Instant::now();
-    while started.elapsed() < START_TIMEOUT {
-        if let Ok((200, response)) = http::fetch_once(address, &request).await {
-            let status: serde_json::Value = serde_json::from_slice(&response)?;
-            let tolerates_failure = status["mayFail"].as_u64().is_some_and(|nodes| nodes > 0);
-            if tolerates_failure && !is_changing(&status) {
-                return Ok(());
-            }
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-
-    bail!(
-        "the cluster was not ready within {} s",
-        START_TIMEOUT.as_secs()
-    )
 }
 
 async fn is_healthy(address: SocketAddr) -> bool {

@@ -8,7 +8,8 @@
 //! [`main`] chooses what is measured: the jobs of a node beside a plain proxy (`table`), the Dapr
 //! API (`dapr_api`), the service registry (`registry`), the HTTP ingress (`ingress`), pub/sub
 //! (`pubsub`), workflows (`workflow`), or clusters on a slow network (`scaling`, with [`relay`]).
-//! Each of them gets its nodes from `deployment`, and stops them through `measurement`.
+//! `cost` counts the work of a request instead of timing it. Each of them gets its nodes from
+//! `deployment`, and stops them through `measurement`.
 //!
 //! `scenario` makes requests, and `load` sends them with the clients in `http` and `grpc`. `stats`,
 //! `counters`, `usage` and `disk` collect the figures that `report` prints. `app` is the echo app.
@@ -18,6 +19,8 @@
 
 mod app;
 mod args;
+mod cluster_api;
+mod cost;
 mod counters;
 mod dapr_api;
 mod deployment;

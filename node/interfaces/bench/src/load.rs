@@ -22,7 +22,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
     timerfd_settime,
@@ -42,6 +42,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const TICK: Duration = Duration::from_micros(50);
 /// The delay after a connection could not be opened.
 const RECONNECT_DELAY: Duration = Duration::from_millis(20);
+/// How long a list of requests may take, if each is sent once.
+const SEND_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The requests of a run, and how they are sent.
 #[derive(Debug, Clone)]
@@ -106,6 +108,58 @@ impl LoadOutcome {
             0.0
         }
     }
+}
+
+/// Sends each request once. All must succeed.
+pub async fn send_once(
+    servers: Arc<[SocketAddr]>,
+    requests: Arc<[PreparedRequest]>,
+    connections: usize,
+) -> anyhow::Result<LoadOutcome> {
+    let plan = closed_loop(servers, requests, connections, SEND_TIMEOUT);
+    run_without_errors(LoadPlan {
+        warm_up: Duration::ZERO,
+        repeat: RepeatMode::Once,
+        ..plan
+    })
+    .await
+}
+
+/// Plans a closed loop whose warm-up is a fifth of its duration.
+pub fn closed_loop(
+    servers: Arc<[SocketAddr]>,
+    requests: Arc<[PreparedRequest]>,
+    connections: usize,
+    duration: Duration,
+) -> LoadPlan {
+    let arrival = ArrivalModel::Closed;
+    LoadPlan {
+        servers,
+        requests,
+        connections,
+        arrival,
+        warm_up: duration / 5,
+        duration,
+        repeat: RepeatMode::Forever,
+    }
+}
+
+/// Runs a plan and fails if any request fails, because the figures of such a run would mislead.
+pub async fn run_without_errors(plan: LoadPlan) -> anyhow::Result<LoadOutcome> {
+    let outcome = run_on_threads(plan, 1).await?;
+
+    let LoadOutcome {
+        refused, broken, ..
+    } = &outcome;
+    ensure!(
+        outcome.errors() == 0,
+        "{broken} requests had no answer; refused, by status: {refused:?}"
+    );
+    ensure!(
+        !outcome.latencies.is_empty(),
+        "no request was counted; give a longer --duration"
+    );
+    Ok(outcome)
 }
 
 /// Runs a plan on `threads` threads.

@@ -9,7 +9,9 @@ use callboard_os::supervisor;
 use clap::Parser;
 
 use crate::args::BenchArgs;
-use crate::{app, dapr_api, ingress, plain_proxy, pubsub, registry, scaling, table, workflow};
+use crate::{
+    app, cost, dapr_api, ingress, plain_proxy, pubsub, registry, scaling, table, workflow,
+};
 
 /// Runs the subcommand given on the command line, and returns the exit code of the process.
 pub fn main() -> ExitCode {
@@ -31,6 +33,9 @@ pub fn main() -> ExitCode {
         }
         Some(table::SUBCOMMAND) => {
             table::run(&table::TableBenchArgs::parse_from(subcommand_args), &env)
+        }
+        Some(cost::SUBCOMMAND) => {
+            cost::run(&cost::CostBenchArgs::parse_from(subcommand_args), &env)
         }
         Some(scaling::SUBCOMMAND) => scaling::run(
             &scaling::ScalingBenchArgs::parse_from(subcommand_args),

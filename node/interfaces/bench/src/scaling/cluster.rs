@@ -4,36 +4,22 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
-use callboard_actors_core::hosts;
-use callboard_cluster_core::placement::LivenessConfig;
+use anyhow::Context;
 use callboard_os::env::ProcessEnv;
 use clap::Parser;
-use serde_json::Value;
 
 use super::args::ScalingBenchArgs;
 use crate::app::EchoProtocol;
 use crate::args::BenchArgs;
+use crate::cluster_api::ClusterApi;
 use crate::deployment::{self, BenchDeployment, BenchNodeLaunch};
-use crate::http;
-use crate::load::{self, ArrivalModel, LoadOutcome, LoadPlan, RepeatMode};
 use crate::relay::{LinkConditions, NodeRelay, RelayNetwork};
 use crate::scenario::SidecarTarget;
-use crate::wire::PreparedRequest;
 
 /// Nodes listen for each other on the loopback addresses that follow this one. No outgoing
 /// connection takes a port there, so a port that was found free stays free until the node binds it.
 const BASE_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 78, 0, 0);
-/// How long all moves after a change may take.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long the cluster must stay unchanged to count as settled, because the cluster may plan
-/// further moves after the last one.
-const QUIET_PERIOD: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a list of requests may take, if each is sent once.
-const SEND_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The role of a node in its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -126,10 +112,7 @@ impl<'a> RelayedCluster<'a> {
         for _ in self.with_role(role).count()..count {
             self.add(role).await?;
         }
-        self.wait_until_settled().await?;
-        // Until the hosts count as stable, new actors go only to the apps that were there before.
-        tokio::time::sleep(hosts::HOST_WARMUP).await;
-        Ok(())
+        self.api()?.wait_until_settled(self.nodes.len()).await
     }
 
     /// Starts a node behind a relay, and waits until it is healthy.
@@ -191,150 +174,9 @@ impl<'a> RelayedCluster<'a> {
         self.nodes.iter().map(|node| node.target.dapr).collect()
     }
 
-    /// Sends a GET to the cluster API of the first node, and parses the response.
-    pub async fn get(&self, route: &str) -> anyhow::Result<Value> {
-        let address = self
-            .nodes
-            .first()
-            .context("the cluster has no node")?
-            .target
-            .dapr;
-        let request = http::request(
-            "GET",
-            &format!("/cluster/v1/{route}"),
-            &address.to_string(),
-            &[],
-            b"",
-        );
-
-        let (status, body) = http::fetch_once(address, &request)
-            .await
-            .with_context(|| format!("ask for {route}"))?;
-        ensure!(status == 200, "ask for {route}: status {status}");
-        Ok(serde_json::from_slice(&body)?)
+    /// Returns the cluster API of the first node.
+    pub fn api(&self) -> anyhow::Result<ClusterApi> {
+        let first = self.nodes.first().context("the cluster has no node")?;
+        Ok(ClusterApi::new(first.target.dapr))
     }
-
-    /// Sends a PUT to the cluster API of the first node. The node runs under this user, so it
-    /// requires no token.
-    pub async fn put(&self, route: &str) -> anyhow::Result<()> {
-        let address = self
-            .nodes
-            .first()
-            .context("the cluster has no node")?
-            .target
-            .dapr;
-        let request = http::request(
-            "PUT",
-            &format!("/cluster/v1/{route}"),
-            &address.to_string(),
-            &[],
-            b"",
-        );
-
-        let (status, _) = http::fetch_once(address, &request)
-            .await
-            .with_context(|| format!("put {route}"))?;
-        ensure!(status == 204, "put {route}: status {status}");
-        Ok(())
-    }
-
-    async fn wait_until_settled(&self) -> anyhow::Result<()> {
-        let started = Instant::now();
-        let mut last_change = started;
-        // A new node gets its share of the leaders only after this time, and the status does not
-        // count that as a move.
-        let balanced_after = if self.nodes.len() > 1 {
-            LivenessConfig::default().settle
-        } else {
-            Duration::ZERO
-        };
-
-        while last_change.elapsed() < QUIET_PERIOD
-            || started.elapsed() < balanced_after + QUIET_PERIOD
-        {
-            ensure!(
-                started.elapsed() < SETTLE_TIMEOUT,
-                "the cluster did not come to rest within {SETTLE_TIMEOUT:?}"
-            );
-            tokio::time::sleep(POLL_INTERVAL).await;
-            if !self.is_settled().await.unwrap_or(false) {
-                last_change = Instant::now();
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether all nodes are up, each storage node has replicas, and nothing moves.
-    async fn is_settled(&self) -> anyhow::Result<bool> {
-        let status = self.get("status").await?;
-        let are_all_owned = status["partitions"]["unowned"]
-            .as_array()
-            .is_some_and(Vec::is_empty);
-        if status["nodes"]["up"] != self.nodes.len()
-            || deployment::is_changing(&status)
-            || !are_all_owned
-        {
-            return Ok(false);
-        }
-
-        let response = self.get("nodes").await?;
-        let nodes = response["nodes"]
-            .as_array()
-            .context("the answer has no nodes")?;
-        Ok(nodes
-            .iter()
-            .all(|node| node["role"] != "storage" || node["holds"] != 0))
-    }
-}
-
-/// Sends each request once. All must succeed.
-pub async fn send_once(
-    servers: Arc<[SocketAddr]>,
-    requests: Arc<[PreparedRequest]>,
-    connections: usize,
-) -> anyhow::Result<LoadOutcome> {
-    let plan = closed_loop(servers, requests, connections, SEND_TIMEOUT);
-    run_without_errors(LoadPlan {
-        warm_up: Duration::ZERO,
-        repeat: RepeatMode::Once,
-        ..plan
-    })
-    .await
-}
-
-/// Plans a closed loop whose warm-up is a fifth of its duration.
-pub fn closed_loop(
-    servers: Arc<[SocketAddr]>,
-    requests: Arc<[PreparedRequest]>,
-    connections: usize,
-    duration: Duration,
-) -> LoadPlan {
-    let arrival = ArrivalModel::Closed;
-    LoadPlan {
-        servers,
-        requests,
-        connections,
-        arrival,
-        warm_up: duration / 5,
-        duration,
-        repeat: RepeatMode::Forever,
-    }
-}
-
-/// Runs a plan and fails if any request fails, because the figures of such a run would mislead.
-pub async fn run_without_errors(plan: LoadPlan) -> anyhow::Result<LoadOutcome> {
-    let outcome = load::run_on_threads(plan, 1).await?;
-
-    let LoadOutcome {
-        refused, broken, ..
-    } = &outcome;
-    ensure!(
-        outcome.errors() == 0,
-        "{broken} requests had no answer; refused, by status: {refused:?}"
-    );
-    ensure!(
-        !outcome.latencies.is_empty(),
-        "no request was counted; give a longer --duration"
-    );
-    Ok(outcome)
 }

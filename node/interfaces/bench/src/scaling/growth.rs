@@ -10,11 +10,10 @@ use anyhow::{Context, ensure};
 use callboard_util::human;
 
 use super::args::ScalingBenchArgs;
-use super::cluster::{
-    BenchNodeRole, RelayedCluster, RelayedNode, closed_loop, run_without_errors, send_once,
-};
+use super::cluster::{BenchNodeRole, RelayedCluster, RelayedNode};
 use super::row::ScalingCell;
 use crate::counters;
+use crate::load::{closed_loop, run_without_errors, send_once};
 use crate::relay::{LinkConditions, RelayedBytes};
 use crate::scenario::{self, Scenario, SidecarTarget};
 
@@ -54,7 +53,7 @@ pub async fn busiest_share(mut cluster: RelayedCluster<'_>) -> anyhow::Result<Sc
         .grow(BenchNodeRole::StorageWithApp, MANY_NODES)
         .await?;
 
-    let status = cluster.get("status").await?;
+    let status = cluster.api()?.get("status").await?;
     let replicas = status["replicas"]
         .as_f64()
         .context("the status has no number of copies")?;
@@ -128,7 +127,7 @@ pub async fn split_wait(
         ))
     };
     let partition_count = async || {
-        cluster.get("status").await?["partitions"]["total"]
+        cluster.api()?.get("status").await?["partitions"]["total"]
             .as_u64()
             .context("no number of partitions")
     };
@@ -140,6 +139,7 @@ pub async fn split_wait(
         // Start the split after the warm-up has ended.
         tokio::time::sleep(args.duration / 4).await;
         cluster
+            .api()?
             .put(&format!("partitions?count={}", 2 * before))
             .await
     };
@@ -305,7 +305,7 @@ async fn idle_rate(
     tokio::time::sleep(args.duration).await;
     let traffic = total_bytes() - before;
 
-    let nodes = &cluster.get("status").await?["nodes"];
+    let nodes = &cluster.api()?.get("status").await?["nodes"];
     ensure!(
         nodes["up"] == cluster.nodes.len(),
         "not all nodes are up after the count: {nodes}"

@@ -17,8 +17,9 @@ use callboard_util::human;
 use serde_json::{Value, json};
 
 use super::args::ScalingBenchArgs;
-use super::cluster::{BenchNodeRole, RelayedCluster, RelayedNode, send_once};
+use super::cluster::{BenchNodeRole, RelayedCluster, RelayedNode};
 use super::row::ScalingCell;
+use crate::load::send_once;
 use crate::relay::LinkConditions;
 use crate::wire::PreparedRequest;
 use crate::{app, counters};

@@ -9,11 +9,10 @@ use std::time::Duration;
 use anyhow::Context;
 
 use super::args::ScalingBenchArgs;
-use super::cluster::{
-    BenchNodeRole, RelayedCluster, RelayedNode, closed_loop, run_without_errors, send_once,
-};
+use super::cluster::{BenchNodeRole, RelayedCluster, RelayedNode};
 use super::row::ScalingCell;
 use crate::app::ACTOR_TYPE;
+use crate::load::{closed_loop, run_without_errors, send_once};
 use crate::relay::LinkConditions;
 use crate::scenario::{self, Scenario};
 use crate::stats::LatencyRecorder;
@@ -127,7 +126,7 @@ async fn find_owner(
     cluster: &RelayedCluster<'_>,
     write: &PreparedRequest,
 ) -> anyhow::Result<RelayedNode> {
-    let before = cluster.get("partitions").await?;
+    let before = cluster.api()?.get("partitions").await?;
     send_once(
         cluster.addresses(),
         vec![write.clone(); PROBES].into(),
@@ -135,7 +134,7 @@ async fn find_owner(
     )
     .await
     .context("find the owner")?;
-    let after = cluster.get("partitions").await?;
+    let after = cluster.api()?.get("partitions").await?;
 
     let [before, after] =
         [&before, &after].map(|response| response["partitions"].as_array().into_iter().flatten());
