@@ -4,7 +4,7 @@
 //! ends with two NULs, so no request for actors or state reaches them. The suffix is part of the
 //! disk format.
 
-use crate::ids::ActorKey;
+use crate::ActorKey;
 use crate::topic::SHARDS_NAMESPACE;
 
 const KEYS_SUFFIX: &str = "\0@keys\0\0";
@@ -12,10 +12,7 @@ const KEYS_SUFFIX: &str = "\0@keys\0\0";
 /// The key under which the used keys of an actor or a shard are stored. They are in the partition
 /// of `target`.
 pub fn idempotency_storage_key(target: &ActorKey) -> ActorKey {
-    ActorKey {
-        namespace: format!("{}{KEYS_SUFFIX}", target.namespace).into(),
-        ..target.clone()
-    }
+    target.with_namespace(format!("{}{KEYS_SUFFIX}", target.namespace))
 }
 
 /// The namespace of the actor or shard, if `namespace` is that of its [`idempotency_storage_key`].

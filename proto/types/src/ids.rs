@@ -3,7 +3,6 @@
 use std::fmt;
 use std::num::ParseIntError;
 use std::str::FromStr;
-use std::sync::Arc;
 
 /// A share of all keys ([`HashRange`](crate::HashRange)), and one Raft group. Partitions are
 /// numbered from 0.
@@ -112,57 +111,6 @@ random_id!(
     /// proof, and is not secret.
     ProofId, u64, "16"
 );
-
-/// The identity of an actor: (namespace, type, id). Cheap to clone.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct ActorKey {
-    /// The namespace of the apps that host and call it. Equal types and ids in two namespaces are
-    /// two actors.
-    pub namespace: Arc<str>,
-    /// The name under which apps register the type, such as `Cat`.
-    pub actor_type: Arc<str>,
-    /// The id that the caller has chosen, unique within the type.
-    pub actor_id: Arc<str>,
-}
-
-impl ActorKey {
-    /// Creates a key without validating its parts: the API has checked the names before.
-    pub fn new(
-        namespace: impl Into<Arc<str>>,
-        actor_type: impl Into<Arc<str>>,
-        actor_id: impl Into<Arc<str>>,
-    ) -> Self {
-        Self {
-            namespace: namespace.into(),
-            actor_type: actor_type.into(),
-            actor_id: actor_id.into(),
-        }
-    }
-
-    /// Returns the first key that sorts after this one.
-    #[must_use]
-    pub fn successor(&self) -> Self {
-        Self::new(
-            self.namespace.clone(),
-            self.actor_type.clone(),
-            format!("{}\0", self.actor_id),
-        )
-    }
-
-    /// Returns the first key that sorts after all keys with this namespace and type.
-    #[must_use]
-    pub fn after_type(&self) -> Self {
-        Self::new(self.namespace.clone(), format!("{}\0", self.actor_type), "")
-    }
-}
-
-impl fmt::Display for ActorKey {
-    /// Formats as `type/id`, for logs and error texts. Not usable as a key: parts may contain the
-    /// separator.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.actor_type, self.actor_id)
-    }
-}
 
 #[cfg(test)]
 mod tests {

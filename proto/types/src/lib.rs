@@ -19,6 +19,7 @@
 //!   not written if the actor's write is rejected (`partition.rs`;
 //!   `raft/machine/src/partition/apply.rs`, `apply_batch`).
 
+mod actor_key;
 mod backoff;
 pub mod bucket;
 mod epoch;
@@ -35,12 +36,13 @@ mod time;
 mod topic;
 mod wildcards;
 
+pub use actor_key::{ActorKey, ActorNames};
 pub use backoff::Backoff;
 pub use epoch::{Activation, AncestorEpoch, Epoch, FencingToken, WriteNumber};
 pub use error::ErrorClass;
 pub use gateway::{GatewayIdentity, GatewayRole, UnknownGatewayRole};
 pub use idempotency::{idempotency_storage_key, is_actor_idempotency_namespace, target_namespace};
-pub use ids::{ActorKey, ClusterId, GroupId, NodeId, PartitionId, ProofId, ReplicaId};
+pub use ids::{ClusterId, GroupId, NodeId, PartitionId, ProofId, ReplicaId};
 pub use partition::{HASH_VERSION, HashRange, MAX_PARTITIONS, PartitionMap, key_hash};
 pub use policy::FailurePolicy;
 pub use reentrancy::ReentrancyId;

@@ -17,7 +17,7 @@
 //!
 //! Source: Litwin, "Linear Hashing: A New Tool for File and Table Addressing", 1980.
 
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{ActorKey, PartitionId, marked_namespace, shard_number, target_namespace};
 
@@ -30,13 +30,33 @@ const SEED: u64 = 0x6361_6c6c_626f_6172; // "callboar"
 
 /// Computes xxh3-64 over each part's length (u32, little endian) and bytes.
 pub fn key_hash(namespace: &str, actor_type: &str, actor_id: &str) -> u64 {
-    let mut hasher = Xxh3::with_seed(SEED);
-    for part in [namespace, actor_type, actor_id] {
+    with_key_bytes([namespace, actor_type, actor_id], hash_key_bytes)
+}
+
+/// Calls `read` with the input of [`key_hash`].
+pub(crate) fn with_key_bytes<T>(parts: [&str; 3], read: impl FnOnce(&[u8]) -> T) -> T {
+    const PREFIX: usize = size_of::<u32>();
+
+    let length = parts.iter().map(|part| PREFIX + part.len()).sum();
+    let (mut short, mut long) = ([0; 128], Vec::new());
+    let bytes = short.get_mut(..length).unwrap_or_else(|| {
+        long.resize(length, 0);
+        &mut long
+    });
+
+    let mut rest = &mut *bytes;
+    for part in parts {
+        let (field, after) = rest.split_at_mut(PREFIX + part.len());
         // The parts are names, far below 4 GiB.
-        hasher.update(&(part.len() as u32).to_le_bytes());
-        hasher.update(part.as_bytes());
+        field[..PREFIX].copy_from_slice(&(part.len() as u32).to_le_bytes());
+        field[PREFIX..].copy_from_slice(part.as_bytes());
+        rest = after;
     }
-    hasher.digest()
+    read(bytes)
+}
+
+pub(crate) fn hash_key_bytes(bytes: &[u8]) -> u64 {
+    xxh3_64_with_seed(bytes, SEED)
 }
 
 /// The hash that chooses the partition. A topic shard has its number as its hash. Rows that belong
@@ -45,13 +65,15 @@ pub fn key_hash(namespace: &str, actor_type: &str, actor_id: &str) -> u64 {
 fn placement_hash(key: &ActorKey) -> u64 {
     let [namespace, actor_type, actor_id] = key.primary();
     let namespace = target_namespace(namespace);
-    match shard_number(namespace, actor_id) {
-        Some(number) => u64::from(number),
-        None => key_hash(
-            marked_namespace(namespace).unwrap_or(namespace),
-            actor_type,
-            actor_id,
-        ),
+    if let Some(number) = shard_number(namespace, actor_id) {
+        return u64::from(number);
+    }
+
+    let namespace = marked_namespace(namespace).unwrap_or(namespace);
+    if key.is_companion() || namespace != &*key.namespace {
+        key_hash(namespace, actor_type, actor_id)
+    } else {
+        key.stable_hash()
     }
 }
 

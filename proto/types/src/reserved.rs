@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use crate::ids::ActorKey;
+use crate::{ActorKey, ActorNames};
 
 /// The prefix of the actor types that no app may host or call.
 pub const RESERVED_TYPE_PREFIX: &str = "dapr.internal.";
@@ -24,11 +24,11 @@ pub fn companion_storage_key(
     group: impl Into<Arc<str>>,
     order: &str,
 ) -> ActorKey {
-    let ActorKey {
+    let ActorNames {
         namespace,
         actor_type,
         actor_id,
-    } = primary;
+    } = &**primary;
     ActorKey::new(
         COMPANIONS_NAMESPACE,
         group,
@@ -85,10 +85,7 @@ mod tests {
             ActorKey::new("\u{10ffff}companions\0\0", "group", "7\0prod\0T\0a\0b")
         );
         assert_eq!(place.primary(), ["prod", "T", "a\0b"]);
-        let imitation = ActorKey {
-            namespace: "prod".into(),
-            ..place
-        };
+        let imitation = place.with_namespace("prod");
         assert_eq!(imitation.primary(), ["prod", "group", "7\0prod\0T\0a\0b"]);
     }
 

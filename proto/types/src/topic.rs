@@ -131,10 +131,7 @@ pub fn covers(pattern: &str, topic: &str) -> bool {
 /// The key under which an actor's *marks* are stored: the last event of each shard that it has
 /// handled, by which it detects repetitions. They are in the partition of the actor.
 pub fn marks_storage_key(actor: &ActorKey) -> ActorKey {
-    ActorKey {
-        namespace: format!("{}{MARKS_SUFFIX}", actor.namespace).into(),
-        ..actor.clone()
-    }
+    actor.with_namespace(format!("{}{MARKS_SUFFIX}", actor.namespace))
 }
 
 /// The namespace of the actor, if `namespace` is that of its [`marks_storage_key`].

@@ -10,7 +10,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::problems::{Problem, kinds};
 use callboard_types::bucket::StateBucket;
-use callboard_types::{ActorKey, ShardKey};
+use callboard_types::{ActorKey, ActorNames, ShardKey};
 use callboard_util::human;
 
 use crate::joined_node::JoinedNode;
@@ -83,11 +83,11 @@ fn outgrown_problem(key: &ActorKey, bytes: u64) -> Problem {
              partitionKey",
         ),
         (None, None) => {
-            let ActorKey {
+            let ActorNames {
                 namespace,
                 actor_type,
                 actor_id,
-            } = key;
+            } = &**key;
             (
                 format!("the actor {namespace}/{actor_type}/{actor_id:.100}"),
                 "divide its state among several actors",

@@ -268,7 +268,7 @@ fn write_numbers_are_counted_per_actor() {
     let PartitionCommand::Actor(mut other) = write(1, 1, 1, vec![upsert("n", "1")]) else {
         unreachable!()
     };
-    other.actor.actor_id = "gollum".into();
+    other.actor = other.actor.with_id("gollum");
     assert_eq!(
         partition
             .apply(&PartitionCommand::Actor(other.clone()))
@@ -477,7 +477,7 @@ fn deleting_an_actor_removes_its_rows_and_no_others() {
     ) else {
         unreachable!()
     };
-    other.actor.actor_id = "hobbi".into();
+    other.actor = other.actor.with_id("hobbi");
     partition.apply(&PartitionCommand::Actor(other));
     let without_cat = partition.tables.clone();
 

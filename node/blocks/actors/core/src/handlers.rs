@@ -32,7 +32,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use callboard_types::{ActorKey, key_hash};
+use callboard_types::ActorKey;
 use callboard_util::Instant;
 use slab::Slab;
 use xxhash_rust::xxh3::xxh3_64;
@@ -59,7 +59,7 @@ impl ActorDigest {
 
     /// Hashes an actor's key. The result is never [`Self::ALL`].
     pub fn new(actor: &ActorKey) -> Self {
-        Self(key_hash(&actor.namespace, &actor.actor_type, &actor.actor_id).max(1))
+        Self(actor.stable_hash().max(1))
     }
 }
 

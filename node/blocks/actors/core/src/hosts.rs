@@ -40,7 +40,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use callboard_types::{ActorKey, NodeId, key_hash};
+use callboard_types::{ActorKey, NodeId};
 use callboard_util::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -190,7 +190,7 @@ impl HostSelector {
 
     /// Chooses the host of an actor owned by `owner`. Returns `None` if no host has the type.
     pub fn choose(&self, owner: NodeId, actor: &ActorKey) -> Option<NodeId> {
-        let actor_hash = key_hash(&actor.namespace, &actor.actor_type, &actor.actor_id);
+        let actor_hash = actor.stable_hash();
         let owner_host = self.hosts.iter().find(|host| host.node == owner);
         if let Some(host) = owner_host
             && to_unit_interval(xxh3_64_with_seed(&actor_hash.to_le_bytes(), KEEP_SEED)) < host.keep

@@ -1,11 +1,10 @@
 //! A table of actors, by slot number and by name. The owner's mailboxes and the host's fence each
 //! keep their actors in one.
 //!
-//! There may be a million idle actors, so each name is stored once, in its slot: a map with
-//! names as keys would need more memory than all the rest. Iteration follows the slots and not the
-//! hashes, so that its order is reproducible.
+//! There may be a million idle actors, so each key is stored once, in its slot, and the index has
+//! only slot numbers. Iteration follows the slots and not the hashes, so that its order is
+//! reproducible.
 
-use std::hash::{BuildHasher, RandomState};
 use std::ops::{Index, IndexMut};
 
 use callboard_types::ActorKey;
@@ -27,13 +26,12 @@ pub struct ActorTable<T> {
     slots: Slab<T>,
     /// Slot numbers, by the hash of the actor's name.
     index: HashTable<usize>,
-    hasher: RandomState,
 }
 
 impl<T: HasActorKey> ActorTable<T> {
     pub fn find(&self, actor: &ActorKey) -> Option<usize> {
         self.index
-            .find(self.hasher.hash_one(actor), |&slot| {
+            .find(actor.table_hash(), |&slot| {
                 self.slots[slot].actor() == actor
             })
             .copied()
@@ -41,20 +39,16 @@ impl<T: HasActorKey> ActorTable<T> {
 
     /// Adds an actor that is not in the table yet.
     pub fn insert(&mut self, value: T) -> usize {
-        let Self {
-            slots,
-            index,
-            hasher,
-        } = self;
-        let hash = hasher.hash_one(value.actor());
+        let Self { slots, index } = self;
+        let hash = value.actor().table_hash();
         let slot = slots.insert(value);
-        index.insert_unique(hash, slot, |&slot| hasher.hash_one(slots[slot].actor()));
+        index.insert_unique(hash, slot, |&slot| slots[slot].actor().table_hash());
         slot
     }
 
     pub fn remove(&mut self, slot: usize) -> T {
         let removed = self.slots.remove(slot);
-        let hash = self.hasher.hash_one(removed.actor());
+        let hash = removed.actor().table_hash();
         if let Ok(entry) = self.index.find_entry(hash, |&other| other == slot) {
             entry.remove();
         }
@@ -98,7 +92,6 @@ impl<T> Default for ActorTable<T> {
         Self {
             slots: Slab::new(),
             index: HashTable::new(),
-            hasher: RandomState::new(),
         }
     }
 }

@@ -385,7 +385,8 @@ fn classify_write(result: &Result<(), Error>) -> WriteResponse {
     }
 }
 
-fn writes_in_doubt(ActorKey { actor_type, .. }: &ActorKey) -> Problem {
+fn writes_in_doubt(actor: &ActorKey) -> Problem {
+    let actor_type = &actor.actor_type;
     let summary = format!(
         "the app has given up a handler of {actor_type}; if that ran on, it may have written \
          during a later turn"

@@ -14,7 +14,7 @@ use callboard_base::clock;
 use callboard_network::peer::{PeerFailure, PeerHandlers, PeerId};
 use callboard_network::queries::NodeQueryClient;
 use callboard_telemetry::stats::ReportedDeliveries;
-use callboard_types::{ActorKey, GatewayIdentity, NodeId};
+use callboard_types::{ActorKey, ActorNames, GatewayIdentity, NodeId};
 use callboard_util::Instant;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -401,11 +401,11 @@ fn within_budget(mut calls: Vec<LiveCall>) -> Vec<LiveCall> {
 }
 
 fn live_activation(state: &OwnerState, summary: &ActivationSummary) -> LiveActivation {
-    let ActorKey {
+    let ActorNames {
         namespace,
         actor_type,
         actor_id,
-    } = &summary.actor;
+    } = &*summary.actor;
     LiveActivation {
         actor: [namespace, actor_type, actor_id].map(|name| name.to_string()),
         host: summary.host.map(|host| host.0),

@@ -311,11 +311,7 @@ impl Actors {
 
     /// The key of an actor in this node's namespace.
     pub fn key(&self, actor_type: Arc<str>, actor_id: Arc<str>) -> ActorKey {
-        ActorKey {
-            namespace: self.inner.router.namespace.clone(),
-            actor_type,
-            actor_id,
-        }
+        ActorKey::new(self.inner.router.namespace.clone(), actor_type, actor_id)
     }
 
     /// The namespace of this node's app.

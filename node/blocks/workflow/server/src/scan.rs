@@ -374,7 +374,7 @@ impl InstanceScan<'_> {
                 .state(&actor, META_KEY, Timestamp::default())?
                 .is_some()
             {
-                keys.push(app.instance(actor.actor_id));
+                keys.push(app.instance(actor.actor_id.clone()));
             }
         }
 
@@ -401,10 +401,7 @@ impl InstanceScan<'_> {
             let mut remaining = group_range(&app_prefix(status, app, search.name.as_deref()));
             while let Some(first) = self.reader.state_row_actors(&remaining, 1)?.pop() {
                 remaining.start = first.after_type();
-                let start = ActorKey {
-                    actor_id: search.from.as_str().max(&first.actor_id).into(),
-                    ..first
-                };
+                let start = first.with_id(search.from.as_str().max(&first.actor_id));
                 self.find_in_group(search, start..remaining.start.clone(), best)?;
             }
         }

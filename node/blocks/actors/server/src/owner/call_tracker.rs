@@ -6,7 +6,6 @@
 //! app, and leaves the mailbox like one whose caller has left.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,9 +37,9 @@ pub(crate) struct CallTracker {
 
 #[derive(Default)]
 struct CallRecords {
-    /// The records, keyed by the hash of the actor's id and a serial number. So the calls of one
-    /// actor are adjacent, in order of arrival.
-    by_key: BTreeMap<(u64, u64), CallRecord>,
+    /// The records, keyed by the hash of the actor and a serial number. So the calls of one actor
+    /// are adjacent, in order of arrival. They are boxed, because the tree moves them around.
+    by_key: BTreeMap<(u64, u64), Box<CallRecord>>,
     serial: u64,
 }
 
@@ -141,11 +140,11 @@ impl CallTracker {
     }
 
     fn insert(self: &Arc<Self>, record: CallRecord) -> TrackedCall {
-        let hash = actor_hash(&record.actor);
+        let hash = record.actor.stable_hash();
         let mut table = self.table.lock();
         table.serial += 1;
         let key = (hash, table.serial);
-        table.by_key.insert(key, record);
+        table.by_key.insert(key, Box::new(record));
 
         TrackedCall {
             tracker: self.clone(),
@@ -320,7 +319,7 @@ impl CallTracker {
         let mut table = self.table.lock();
         let record = table
             .by_key
-            .get_mut(&(actor_hash(&actor), call.id.serial))?;
+            .get_mut(&(actor.stable_hash(), call.id.serial))?;
         (self.call_id(call.id.serial, record) == call.id).then(|| change(record))
     }
 
@@ -428,11 +427,11 @@ impl CallTracker {
 impl CallRecords {
     /// The records of one actor with their serial numbers.
     fn for_actor<'a>(&'a self, actor: &'a ActorKey) -> impl Iterator<Item = (u64, &'a CallRecord)> {
-        let hash = actor_hash(actor);
+        let hash = actor.stable_hash();
         let same_hash = self.by_key.range((hash, 0)..=(hash, u64::MAX));
         same_hash
             .filter(move |(_, record)| record.actor == *actor)
-            .map(|(&(_, serial), record)| (serial, record))
+            .map(|(&(_, serial), record)| (serial, &**record))
     }
 }
 
@@ -490,11 +489,6 @@ impl CallRecord {
                 .unwrap_or_default(),
         }
     }
-}
-
-/// Hashes the actor's id with a fixed seed, so that the simulation is deterministic.
-fn actor_hash(actor: &ActorKey) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(&actor.actor_id)
 }
 
 /// One call in the tracker. Dropping it removes the call.

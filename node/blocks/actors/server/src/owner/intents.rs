@@ -22,7 +22,7 @@ use callboard_dapr::reminder::job;
 use callboard_machine::limits::MAX_DROP_DATA_BYTES;
 use callboard_machine::partition::topic::TopicRow;
 use callboard_machine::partition::{ActorOp, IntentId};
-use callboard_types::{ActorKey, Epoch, HashRange, Timestamp};
+use callboard_types::{ActorKey, ActorNames, Epoch, HashRange, Timestamp};
 use tokio::sync::{Mutex, mpsc};
 
 use super::gates::writes_discarded;
@@ -281,11 +281,11 @@ impl IntentRecord {
 
     /// Encodes the record. The bytes are part of the disk format.
     fn encode(self) -> Bytes {
-        let ActorKey {
+        let ActorNames {
             namespace,
             actor_type,
             actor_id,
-        } = self.actor;
+        } = &*self.actor;
         let texts = vec![
             namespace.to_string(),
             actor_type.to_string(),

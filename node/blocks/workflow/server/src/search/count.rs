@@ -89,10 +89,7 @@ pub fn count_partition(
 
 /// Returns the entries that lie between the search's times, in the group that begins at `first`.
 fn wanted_entries(search: &WorkflowSearch, first: &ActorKey) -> Range<ActorKey> {
-    let at = |position: &str| ActorKey {
-        actor_id: position.into(),
-        ..first.clone()
-    };
+    let at = |position: &str| first.with_id(position);
 
     let start = at(search.from.as_str().max(&first.actor_id));
     let end = search.until.as_deref().map_or(first.after_type(), at);
