@@ -9,6 +9,7 @@
 //!   tells when a replica has nearly caught up.
 //! - Messages: `server` handles them, `snapshot_transfer` receives snapshots, and `quiescence`
 //!   shares the heartbeats of idle groups.
+//! - Proposals: `proposal_queue` hands them to openraft in batches.
 //! - The disk: `flusher` makes state durable and purges logs, and `full_disk` refuses data.
 //! - Backups: `capture` serves them, and `proposal_gate` pauses writes for a consistent cut.
 
@@ -27,6 +28,7 @@ pub mod meta;
 pub mod owner_lease;
 pub mod partition;
 pub mod proposal_gate;
+mod proposal_queue;
 pub mod quiescence;
 pub mod registry_replica;
 pub mod replica;

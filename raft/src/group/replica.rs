@@ -45,7 +45,7 @@ use std::time::{Duration, Instant, SystemTime};
 use callboard_storage::StateDb;
 use callboard_types::{GroupId, NodeId, Timestamp};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ClientWriteError, Fatal, RaftError};
+use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
 use openraft::{ReadPolicy, ServerState, StorageHelper};
 use parking_lot::Mutex;
@@ -53,6 +53,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 use super::log_growth::LogGrowth;
 use super::proposal_gate::ProposalGate;
+use super::proposal_queue::{CoreEnded, ProposalQueue};
 use super::quiescence::CoalescedAck;
 use super::snapshot_transfer::{IncomingSnapshot, SnapshotStaging};
 use crate::error::{ProposeError, StartError};
@@ -119,6 +120,7 @@ pub struct GroupReplica {
     leading: watch::Sender<bool>,
     /// The highest term whose leadership this replica has transferred, or tried to transfer.
     stopped_term: watch::Sender<u64>,
+    proposals: ProposalQueue,
     proposal_permits: Arc<Semaphore>,
     max_proposals: usize,
     /// The gate that delays proposals while a backup takes a consistent cut of the logs. `None` in
@@ -231,6 +233,7 @@ impl GroupReplica {
         Ok(Self {
             group,
             member,
+            proposals: ProposalQueue::start(raft.clone()),
             raft,
             log,
             state,
@@ -486,10 +489,9 @@ impl GroupReplica {
         self.wake().await;
 
         let (reply, response) = ProposalReply::new(permit);
-        self.raft
-            .client_write_ff(proposal, Some(reply))
-            .await
-            .map_err(|error| stopped_error(&error))?;
+        self.proposals
+            .push(proposal, reply)
+            .map_err(|CoreEnded| ProposeError::Stopped(CORE_ENDED.to_owned()))?;
 
         match self.wait_for_response(response).await {
             Some(Ok(Ok(ClientWriteResponse {
@@ -843,10 +845,6 @@ fn has_sole_voter(voter_sets: &[std::collections::BTreeSet<u64>], replica: u64) 
 /// Whether `replica` is a quorum by itself, by the effective membership.
 pub fn is_sole_voter(metrics: &openraft::RaftMetrics<TypeConfig>, replica: u64) -> bool {
     has_sole_voter(metrics.membership_config.get_joint_config(), replica)
-}
-
-fn stopped_error(error: &Fatal<TypeConfig>) -> ProposeError {
-    ProposeError::Stopped(error.to_string())
 }
 
 fn to_propose_error(error: ClientWriteError<TypeConfig>, group: GroupId) -> ProposeError {
