@@ -512,8 +512,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
         let mut written = Vec::with_capacity(encoded.len());
         let mut size = 0;
+        let applied = self.state.applied_index().unwrap_or(0);
         let (last, generation) = {
             let mut tail = self.tail.lock();
+            tail.evict_applied(applied);
             for (entry, bytes) in encoded {
                 size += bytes.len() as u64;
                 written.push(LogEntry {

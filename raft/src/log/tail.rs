@@ -3,7 +3,8 @@
 //! Decides which entries a reader finds without the disk. Entries that are not yet synced are
 //! always here, because an appended entry must be readable at once. Synced ones stay as far as the
 //! group's share of the node's byte budget allows, because the state machine and followers read
-//! what was just written.
+//! what was just written. Entries that were applied long ago leave earlier, so that new ones reuse
+//! their memory while it is still in the CPU's cache.
 //!
 //! Invariants: the entries are contiguous and end at the last index of the log; an unsynced entry
 //! is never evicted; a truncated entry is never returned, even if it is still on disk.
@@ -21,6 +22,9 @@ use crate::type_config::{EntryPayload, LogId, LogProposal, RaftEntry, Vote, next
 const ENTRY_OVERHEAD: usize = size_of::<CachedEntry>() + 512;
 /// The memory of an allocated name or value besides its bytes: its header, and unused capacity.
 const ALLOCATION_OVERHEAD: usize = 32;
+
+/// How many applied entries stay, for a follower that is a little behind.
+const KEPT_APPLIED_ENTRIES: u64 = 512;
 
 /// The number of appended bytes between two size checkpoints.
 const CHECKPOINT_BYTES: u64 = 1 << 20;
@@ -248,6 +252,16 @@ impl LogTail {
         }
     }
 
+    /// Drops the synced entries that are more than [`KEPT_APPLIED_ENTRIES`] behind `applied`.
+    pub fn evict_applied(&mut self, applied: u64) {
+        let end = self
+            .synced_below
+            .min((applied + 1).saturating_sub(KEPT_APPLIED_ENTRIES));
+        while self.first_in_memory() < end && !self.entries.is_empty() {
+            self.pop_front();
+        }
+    }
+
     fn pop_front(&mut self) {
         if let Some(cached) = self.entries.pop_front() {
             self.bytes -= cached.memory_bytes;
@@ -396,6 +410,21 @@ mod tests {
         tail.mark_synced(3, 0);
         let found = tail.find(0..9, usize::MAX);
         assert_eq!((found.on_disk.clone(), indexes(&found)), (0..2, vec![2, 3]));
+    }
+
+    #[test]
+    fn entries_that_were_applied_long_ago_leave_once_they_are_synced() {
+        let mut tail = tail(usize::MAX);
+        (0..1_000).for_each(|index| tail.push(entry(1, index), 10));
+        let mut on_disk_after = |synced_below, applied| {
+            tail.mark_synced(synced_below, 0);
+            tail.evict_applied(applied);
+            tail.find(0..1_000, usize::MAX).on_disk
+        };
+
+        assert_eq!(on_disk_after(100, 511), 0..0);
+        assert_eq!(on_disk_after(100, 999), 0..100);
+        assert_eq!(on_disk_after(1_000, 999), 0..1_000 - KEPT_APPLIED_ENTRIES);
     }
 
     #[test]
