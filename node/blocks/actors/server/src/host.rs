@@ -19,6 +19,7 @@
 //!   left_actors          what an earlier process of this node has left in the app, read from the next two
 //!   activation_journal   the instances that the app may still hold after a crash of this node
 //!   handler_file         the handlers that the app may still run then
+//!   stale_slots          when a completed handler leaves that file
 //!   write_lock           one write of an actor at a time
 //!   timers               the timers that were created on this node
 //! ```
@@ -33,6 +34,7 @@ mod left_actors;
 mod removal;
 pub(crate) mod service;
 pub(crate) mod sessions;
+mod stale_slots;
 mod timers;
 pub(crate) mod write_lock;
 

@@ -93,6 +93,10 @@ impl ActorHost {
             "host-removals",
             remover.clone().remove_doubtful(),
         );
+        tasks.spawn(TaskKind::Service, "handler-file", {
+            let (instances, tasks) = (instances.clone(), tasks.clone());
+            async move { instances.handlers.clear_stale_slots(&tasks).await }
+        });
 
         Self {
             inner: Arc::new(ActorHostInner {

@@ -5,7 +5,7 @@
 //! The file is an array of records of 64 bytes, each with a checksum: a header, and then one record
 //! for each slot of the [`HandlerTable`](callboard_actors_core::handlers::HandlerTable). A turn
 //! overwrites one record before its request and after its response. So the file needs no more space
-//! on a full disk, and threads need no common lock.
+//! on a full disk.
 //!
 //! The file is not synced: the kernel keeps it when the process ends. After a restart of the
 //! machine it may be old, so the header has the kernel's boot id.

@@ -4,8 +4,9 @@
 //! node has abandoned the request. Its actor is then *quarantined*: the app gets no requests for
 //! it, and may not write its state.
 //!
-//! A handler is in the file before its request goes to the app, and leaves it before its response
-//! goes to the caller. So after a restart, exactly the actors that were not idle are quarantined.
+//! A handler is in the file before its request goes to the app. So after a restart, every actor that
+//! was not idle is quarantined. It leaves the file before its response goes to the caller, unless
+//! the app completes thousands of handlers a second: then up to [`CLEAR_DELAY`] later.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,20 +20,24 @@ use callboard_actors_core::handlers::{
 use callboard_app::call::REENTRANCY_ID;
 use callboard_app::{AppChannel, AppView, Error as AppError};
 use callboard_base::clock;
+use callboard_base::tasks::Tasks;
 use callboard_http::rare_headers::RareHeaders;
 use callboard_http::trace_context::SpanContext;
 use callboard_types::ActorKey;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::handler_file::HandlerFile;
 use super::left_actors::LeftoverHandlers;
+use super::stale_slots::{CLEAR_DELAY, StaleSlots};
 
 /// The handlers that run in the app, or may still run there.
 pub(crate) struct AppHandlers {
     list: Mutex<HandlerList>,
     file: HandlerFile,
+    /// Wakes the task that clears the stale slots.
+    has_stale: Notify,
     app: AppChannel,
     view: watch::Receiver<AppView>,
     /// How long an orphan may still run (`--orphan-timeout`).
@@ -43,6 +48,7 @@ struct HandlerList {
     table: HandlerTable,
     /// How many slots the file has.
     slots: usize,
+    stale: StaleSlots,
 }
 
 /// When the writes of a handler are committed.
@@ -75,10 +81,12 @@ impl AppHandlers {
         let list = Mutex::new(HandlerList {
             table,
             slots: leftovers.slots,
+            stale: StaleSlots::default(),
         });
         Self {
             list,
             file: leftovers.file,
+            has_stale: Notify::new(),
             view: app.watch(),
             app,
             orphan_timeout,
@@ -105,6 +113,7 @@ impl AppHandlers {
             if slot >= list.slots {
                 list.slots = self.file.grow(list.slots);
             }
+            list.stale.reuse(slot);
             slot
         });
         self.file.write(slot, Some(&handler));
@@ -165,6 +174,45 @@ impl AppHandlers {
     /// quarantined.
     pub fn expire(&self) -> BTreeSet<ActorDigest> {
         self.change(|list| list.table.expire(self.now()))
+    }
+
+    /// Clears the stale slots in the file after [`CLEAR_DELAY`], until the tasks stop.
+    pub(super) async fn clear_stale_slots(&self, tasks: &Tasks) {
+        let clearing = async {
+            loop {
+                self.has_stale.notified().await;
+                tokio::time::sleep(CLEAR_DELAY).await;
+                self.clear_stale();
+            }
+        };
+        tokio::select! {
+            biased;
+            () = clearing => {}
+            () = tasks.stopping() => {}
+        }
+
+        self.list.lock().stale.close();
+        self.clear_stale();
+    }
+
+    /// Clears the stale slots in the file. The lock keeps new handlers from taking them meanwhile.
+    fn clear_stale(&self) {
+        let mut list = self.list.lock();
+        for slot in list.stale.drain() {
+            self.file.write(slot, None);
+        }
+    }
+
+    /// Forgets a handler that has completed.
+    fn complete(&self, slot: usize) {
+        let mut list = self.list.lock();
+        list.table.forget(slot);
+
+        if list.stale.try_defer(slot, clock::monotonic()) {
+            self.has_stale.notify_one();
+        } else {
+            self.file.write(slot, None);
+        }
     }
 
     /// Changes the list, and writes the slots that no [`RunningHandler`] owns. Most turns change
@@ -284,11 +332,7 @@ impl Drop for RunningHandler<'_> {
         };
 
         let state = match self.end {
-            HandlerEnd::Complete => {
-                // The file comes first: another thread may take the slot as soon as it is free.
-                handlers.file.write(self.slot, None);
-                return handlers.list.lock().table.forget(self.slot);
-            }
+            HandlerEnd::Complete => return handlers.complete(self.slot),
             HandlerEnd::CutOff => HandlerState::CutOff,
             HandlerEnd::Failed => HandlerState::Failed,
             HandlerEnd::Disconnected => HandlerState::Disconnected(AppMoment {
@@ -298,5 +342,50 @@ impl Drop for RunningHandler<'_> {
             HandlerEnd::Abandoned => HandlerState::Orphan(orphan_deadline()),
         };
         handlers.change(|list| list.table.set_state(self.slot, state));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_actors_core::fence::FenceLimits;
+    use callboard_app::ChannelLimits;
+    use callboard_app::metrics::AppCalls;
+    use callboard_os::app_dir::DirectoryAge;
+
+    use super::*;
+    use crate::host::LeftoverActors;
+    use crate::host::handler_file::RecordedHandlers;
+
+    #[tokio::test]
+    async fn after_a_burst_the_file_has_exactly_the_running_handler() {
+        let directory = tempfile::tempdir().unwrap();
+        let fence = FenceLimits { activations: 1 };
+        let leftovers = LeftoverActors::read(directory.path(), DirectoryAge::New, None, fence);
+        let tasks = Tasks::new();
+        let limits = ChannelLimits {
+            head: 1,
+            metadata: 1,
+            body: 1,
+            message: 1,
+            response: Duration::ZERO,
+        };
+        let app = AppChannel::start(None, "own", None, &tasks, limits, AppCalls::default());
+        let handlers = AppHandlers::new(leftovers.unwrap().handlers, app, Duration::ZERO);
+
+        let felix = ActorKey::new("default", "Cat", "felix");
+        let begin = || handlers.begin(&felix, TurnContext::default(), HandlerCommits::EachWrite);
+        let burst: Vec<_> = (0..100).map(|_| begin()).collect();
+        for handler in burst {
+            handler.end(&Ok(Response::default()));
+        }
+        let _running = begin();
+        tasks.join().await;
+        handlers.clear_stale_slots(&tasks).await;
+
+        let recorded = HandlerFile::read(&directory.path().join("handlers"));
+        assert!(
+            matches!(&recorded, RecordedHandlers::Listed { handlers, .. } if handlers.len() == 1),
+            "{recorded:?}"
+        );
     }
 }
