@@ -76,9 +76,9 @@ pub(crate) use startup::prepare_from;
 /// The maximum number of threads for blocking work. During a write stall of the store, each
 /// partition may wait on one of them.
 const MAX_BLOCKING_THREADS: usize = 64 + callboard_types::MAX_PARTITIONS as usize;
-/// How long such a thread waits for more work. It is shorter than the time between two checks of
-/// the node's files. Otherwise these checks would keep all idle threads alive.
-const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(400);
+/// How long such a thread waits for more work. The checks of the node's files come once a second,
+/// and need not start a thread each time. They keep no more than a few alive.
+const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(1_200);
 
 /// Runs what the command line requests, and returns the exit code of the process. If that is a
 /// node, it ends the process itself.

@@ -506,6 +506,18 @@ impl Groups {
         self.inner.changes.subscribe()
     }
 
+    /// Whether this node holds a replica of any group.
+    pub fn has_replicas(&self) -> bool {
+        !self.inner.replicas.borrow().is_empty()
+    }
+
+    /// Resolves when this node holds a replica of any group, at once if it does now.
+    pub async fn wait_for_replica(&self) {
+        // `wait_for` cannot fail: `self` holds the sender.
+        let mut replicas = self.inner.replicas.subscribe();
+        let _ = replicas.wait_for(|held| !held.is_empty()).await;
+    }
+
     /// Returns the local replica's view of `group`, or `None` if this node holds no replica of it.
     pub fn status(&self, group: GroupId) -> Option<GroupStatus> {
         self.inner.replica(group).map(|replica| replica.status())

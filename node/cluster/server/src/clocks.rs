@@ -86,7 +86,7 @@ pub async fn monitor(own_clock: OwnClock, joined: Arc<JoinedNode>, leadership: G
         tokio::select! {
             biased;
             () = joined.tasks().stopping() => return,
-            () = clock::next_beat(CHECK_INTERVAL) => {}
+            () = joined.next_poll(CHECK_INTERVAL) => {}
         }
     }
 }

@@ -23,8 +23,8 @@ use tokio::sync::watch;
 use crate::joined_node::JoinedNode;
 use crate::placement;
 
-/// Both loops run at least this often: owners change without gossip, and a new host counts only
-/// after a while.
+/// On a node with replicas or with a broken link, both loops run at least this often: owners change
+/// without gossip, and a host counts as new or as unreachable only after a while.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often this node starts an election in a group whose leader seems dead.
 const CAMPAIGN_INTERVAL: Duration = Duration::from_millis(75);
@@ -95,6 +95,7 @@ impl GossipSync {
 
             let table = placement::table(&state);
             let cut_off = self.cut_off_nodes(&current_view);
+            let is_any_cut_off = !cut_off.is_empty();
             updates.send_replace(Some(Arc::new(KnownCluster {
                 view: current_view,
                 state,
@@ -107,7 +108,8 @@ impl GossipSync {
                 () = self.joined.tasks().stopping() => return,
                 changed = view.changed() => if changed.is_err() { return },
                 changed = meta.changed() => if changed.is_err() { return },
-                () = clock::next_beat(POLL_INTERVAL) => {}
+                () = self.joined.next_poll(POLL_INTERVAL) => {}
+                () = clock::next_beat(POLL_INTERVAL), if is_any_cut_off => {}
             }
         }
     }
@@ -228,6 +230,12 @@ impl GossipSync {
     async fn campaign(self) {
         let mut view = self.gossip.view();
         loop {
+            tokio::select! {
+                biased;
+                () = self.joined.tasks().stopping() => return,
+                () = self.joined.groups().wait_for_replica() => {}
+            }
+
             let current_view = view.borrow_and_update().clone();
             let local_node = self.joined.node();
             let seems_dead = |node: &NodeId| {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use callboard_base::clock;
 use callboard_base::tasks::Tasks;
 use callboard_config::{Config, DataDir, NodeRole};
 use callboard_machine::meta::{MetaState, NodeRecord, StoredRole};
@@ -173,6 +174,23 @@ impl JoinedNode {
     /// The Raft groups of which this node has a replica.
     pub fn groups(&self) -> &Groups {
         &self.local.store.groups
+    }
+
+    /// Waits until a polling loop must run again, which is at each beat of `interval`.
+    ///
+    /// Only replicas need short intervals. On a node without any, such as a sidecar, all loops wake
+    /// together once a second, or when it gets one.
+    pub(crate) async fn next_poll(&self, interval: Duration) {
+        const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+        if self.groups().has_replicas() {
+            return clock::next_beat(interval).await;
+        }
+        tokio::select! {
+            biased;
+            () = self.groups().wait_for_replica() => {}
+            () = clock::next_beat(interval.max(IDLE_INTERVAL)) => {}
+        }
     }
 
     /// The partitions of this node, each with its owner.

@@ -141,7 +141,7 @@ impl ShortDiskWatch {
             tokio::select! {
                 biased;
                 () = self.joined.tasks().stopping() => return,
-                () = clock::next_beat(interval) => {}
+                () = self.joined.next_poll(interval) => {}
             }
         }
     }
@@ -176,10 +176,14 @@ impl ShortDiskWatch {
     async fn hand_over_while_unfit(self) {
         let mut was_unfit = false;
         loop {
+            let next_check = async {
+                self.joined.groups().wait_for_replica().await;
+                tokio::time::sleep(HANDOVER_DELAY).await;
+            };
             tokio::select! {
                 biased;
                 () = self.joined.tasks().stopping() => return,
-                () = tokio::time::sleep(HANDOVER_DELAY) => {}
+                () = next_check => {}
             }
 
             let is_unfit = self.disk.is_short() || self.is_slow();

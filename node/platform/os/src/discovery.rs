@@ -49,6 +49,8 @@ use tokio::sync::watch;
 
 /// How often a node polls for changes in the directory.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often it polls while it is alone there, as in a pod. A node that starts finds it at once.
+const ALONE_POLL_INTERVAL: Duration = Duration::from_secs(4);
 
 /// The nodes of this user on this machine with one cluster name. Clones share the directory.
 #[derive(Debug, Clone)]
@@ -138,7 +140,7 @@ impl LocalNodes {
         forming::acquire(self.directory.path(), timeout).await
     }
 
-    /// Watches the running nodes, polling every second until `tasks` stop.
+    /// Watches the running nodes, polling until `tasks` stop.
     pub fn watch(&self, tasks: &Tasks) -> watch::Receiver<Arc<Vec<LocalEntry>>> {
         let (sender, receiver) = watch::channel(Arc::new(self.peers()));
         let local = self.clone();
@@ -146,10 +148,14 @@ impl LocalNodes {
 
         tasks.spawn(TaskKind::Service, "local-nodes", async move {
             loop {
+                let interval = match sender.borrow().len() {
+                    1 => ALONE_POLL_INTERVAL,
+                    _ => POLL_INTERVAL,
+                };
                 tokio::select! {
                     biased;
                     () = stop.stopping() => return,
-                    () = clock::next_beat(POLL_INTERVAL) => {}
+                    () = clock::next_beat(interval) => {}
                 }
 
                 let local = local.clone();

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use crate::owner::host_client::{HostClient, HostDirectory, ReportingNodes, TypeHosts, TypeKey};
 use crate::runtime::Actors;
 
-/// How often the node checks which partitions it owns.
+/// How often a node with replicas checks which partitions it owns.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
 /// The time after its start by which a node has received gossip from all others.
 const GOSSIP_WARMUP: Duration = Duration::from_secs(5);
@@ -77,6 +77,7 @@ impl ActorGossip {
                 .map(|state| (state.id(), state.epoch()))
                 .collect();
 
+            let owns_nothing = owned.is_empty();
             gossip.publish(|announcement| {
                 if announcement.owned != owned {
                     announcement.owned = owned;
@@ -84,11 +85,17 @@ impl ActorGossip {
                 announce_app(announcement, &view);
             });
 
+            let next_check = async {
+                if owns_nothing {
+                    self.actors.owners().wait_for_any().await;
+                }
+                clock::next_beat(PUBLISH_INTERVAL).await;
+            };
             tokio::select! {
                 biased;
                 () = self.tasks.stopping() => return,
                 changed = app.changed() => if changed.is_err() { return },
-                () = clock::next_beat(PUBLISH_INTERVAL) => {}
+                () = next_check => {}
             }
         }
     }

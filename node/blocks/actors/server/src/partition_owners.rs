@@ -12,6 +12,7 @@ use callboard_proto::calls as wire;
 use callboard_raft::{ApplyObserver, HeldPartitions, PartitionReplica};
 use callboard_types::{NodeId, PartitionId};
 use parking_lot::RwLock;
+use tokio::sync::Notify;
 use tokio::sync::watch;
 
 use crate::owner::{HandedTurns, OwnerContext, OwnerServices, OwnerState, PartitionOwner};
@@ -31,9 +32,19 @@ pub struct PartitionOwners {
     /// The services that other crates run in each epoch.
     pub(crate) services: OwnerServices,
     handed_turns: HandedTurns,
+    /// Notified when `by_partition` gets an entry.
+    added: Arc<Notify>,
 }
 
 impl PartitionOwners {
+    /// Resolves when this node holds a replica of any partition, at once if it does now.
+    pub(crate) async fn wait_for_any(&self) {
+        let added = self.added.notified();
+        if self.by_partition.read().is_empty() {
+            added.await;
+        }
+    }
+
     /// The owner of the partition, whether it serves or not. `None` if this node holds no replica.
     pub fn get(&self, partition: PartitionId) -> Option<Arc<PartitionOwner>> {
         self.by_partition.read().get(&partition).cloned()
@@ -164,6 +175,7 @@ impl PartitionOwners {
             let owner = PartitionOwner::new(partition, context.clone(), self.services.clone());
             map.insert(id, owner.clone());
             tasks.spawn(TaskKind::Work, "owner", owner.run_until_retired());
+            self.added.notify_waiters();
         }
     }
 }

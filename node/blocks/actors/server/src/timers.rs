@@ -13,6 +13,7 @@ use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_telemetry::stats::response_status;
 use callboard_telemetry::traces::span::Span;
 use callboard_types::NodeId;
+use futures_util::future::OptionFuture;
 
 use crate::error::Error;
 use crate::host::ActorHost;
@@ -23,7 +24,7 @@ use crate::stop_flags::StopFlags;
 
 /// How many ticks are started at a time.
 const TICK_BATCH_SIZE: usize = 256;
-/// The maximum interval between two checks of the timer table.
+/// The maximum interval between two checks of the timer table, unless it is empty.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The task that runs the ticks of this node's timers.
@@ -52,15 +53,20 @@ impl TimerRunner {
                 tasks.spawn(TaskKind::Work, "timer", self.clone().tick(tick));
             }
 
-            let sleep = match self.host.timers().next_due() {
-                Some(due) if !draining => due.saturating_since(now).min(POLL_INTERVAL),
-                Some(_) | None => POLL_INTERVAL,
-            };
+            let sleep = self
+                .host
+                .timers()
+                .next_due()
+                .map(|due| match (more, draining) {
+                    (true, _) => Duration::ZERO,
+                    (false, true) => POLL_INTERVAL,
+                    (false, false) => due.saturating_since(now).min(POLL_INTERVAL),
+                });
             tokio::select! {
                 biased;
                 () = tasks.stopping() => return,
                 () = self.host.timers().changed() => {}
-                () = tokio::time::sleep(if more { Duration::ZERO } else { sleep }) => {}
+                Some(()) = OptionFuture::from(sleep.map(tokio::time::sleep)) => {}
             }
         }
     }

@@ -3,11 +3,12 @@
 //! call.
 //!
 //! A call without news waits for a change (long polling). So an idle gateway and its home node
-//! exchange two small messages a second, however many nodes the cluster has.
+//! exchange a few small messages a second, however many nodes the cluster has.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::clock;
 use callboard_proto::calls as wire;
 use callboard_types::{GatewayIdentity, NodeId};
 use prost::Message;
@@ -18,8 +19,9 @@ use super::members::{GossipMember, GossipMembers, SeenMember};
 use super::{GossipHandle, ViewRole};
 use crate::peer::{PeerFailure, PeerId};
 
-/// How long a response waits for a change.
-pub(super) const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a response waits for a change, at most. It leaves at a multiple of this time, together
+/// with the heartbeats of the links, so that the gateway wakes once for both.
+pub(super) const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(400);
 /// The page size. A response ends with the member that makes it larger than this. The next call
 /// gets the rest.
 const PAGE_BYTES: usize = 128 << 10;
@@ -79,7 +81,7 @@ impl GossipHandle {
             // timeout, the response lists no members.
             drop(
                 tokio::time::timeout(
-                    LONG_POLL_TIMEOUT,
+                    clock::wall().until_next_multiple(LONG_POLL_TIMEOUT),
                     members.wait_for(|members| members.last_change > after),
                 )
                 .await,

@@ -43,6 +43,9 @@ const STORAGE_LOST_AFTER: Duration = Duration::from_secs(2);
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The maximum number of probes in flight.
 const MAX_PROBES: usize = 32;
+/// After this time without a change or a probe, only one in [`ROUNDS_PER_CALM_ROUND`] rounds runs.
+const CALM_AFTER: Duration = Duration::from_secs(5);
+const ROUNDS_PER_CALM_ROUND: u32 = 5;
 
 /// The target of a gateway's request for members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,6 +115,8 @@ pub(super) struct MemberFollower {
     members: FollowedMembers,
     home: Option<HomeNode>,
     homeless_since: Instant,
+    /// When members last changed, or a node was last probed.
+    active_at: Instant,
     /// The position in a node's feed. `None` if `members` does not mirror any single node.
     cursor: Option<FeedCursor>,
     /// The in-flight call to the home node.
@@ -150,6 +155,7 @@ impl MemberFollower {
         let announcement = Arc::new(channels.announcement.borrow_and_update().clone());
         Self {
             homeless_since: channels.time.now(),
+            active_at: channels.time.now(),
             config,
             channels,
             sources,
@@ -178,6 +184,7 @@ impl MemberFollower {
                 .then(|()| tokio::time::sleep(LEAVE_TIMEOUT))
         );
         let mut rounds = clock::beats(self.config.tuning.interval);
+        let mut calm_rounds = clock::beats(self.config.tuning.interval * ROUNDS_PER_CALM_ROUND);
 
         self.publish_members();
         while !self.has_left() {
@@ -187,6 +194,11 @@ impl MemberFollower {
                 return Some((self.config, self.channels));
             }
 
+            let rounds = if self.is_calm() {
+                &mut calm_rounds
+            } else {
+                &mut rounds
+            };
             tokio::select! {
                 biased;
                 () = self.channels.tasks.stopping() => return None,
@@ -211,6 +223,12 @@ impl MemberFollower {
         drop(signal_left_on_drop);
         tasks.stopping().await;
         None
+    }
+
+    /// Whether the rounds have had nothing to do for a while.
+    fn is_calm(&self) -> bool {
+        let quiet_for = self.channels.time.now().saturating_since(self.active_at);
+        self.home.is_some() && quiet_for >= CALM_AFTER
     }
 
     /// Whether the home node has confirmed that this gateway is leaving.
@@ -315,6 +333,7 @@ impl MemberFollower {
 
         self.call_home();
         if !update.members.is_empty() {
+            self.active_at = now;
             for member in update.members.iter().filter_map(feed::decode) {
                 self.members.put(now, member);
             }
@@ -377,6 +396,7 @@ impl MemberFollower {
         if let Some(source) = source
             && self.probes.len() < MAX_PROBES
         {
+            self.active_at = self.channels.time.now();
             let response = self.sources.request(
                 source,
                 wire::MembersFollow::default(),

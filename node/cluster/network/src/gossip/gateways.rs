@@ -29,8 +29,8 @@ use super::members::SeenMember;
 const PREFIX: &str = "g/";
 /// The key that is written last. It sorts after all keys of an announcement.
 const VIA: &str = "via";
-/// A gateway that has not called for this long is dead. It calls twice a second, and looks for
-/// another home node after 1.5 seconds without a response.
+/// A gateway that has not called for this long is dead. It calls every 400 ms, and looks for
+/// another home node after 1.4 seconds without a response.
 pub(super) const GATEWAY_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The gateways of a home node that has stopped count as alive for this long, while they look for
 /// another one.

@@ -143,9 +143,9 @@ impl Default for PeerConfig {
             assembling_bytes: 256 * MIB,
             handlers: 16_384,
             // When a process ends, its links close immediately. This timeout detects machines that
-            // have failed. A busy one responds late, so a shorter timeout would end its calls with
-            // an unknown outcome.
-            keep_alive_timeout: Duration::from_secs(2),
+            // have failed, after 2.5 s of silence in all. A busy one responds late, so a shorter
+            // time would end its calls with an unknown outcome.
+            keep_alive_timeout: Duration::from_millis(1_700),
         };
 
         let raft = LaneLimits {
@@ -171,7 +171,8 @@ impl Default for PeerConfig {
             raft,
             calls,
             bulk,
-            keep_alive: Duration::from_millis(500),
+            // The timer then expires right after a heartbeat, when the node is awake anyway.
+            keep_alive: 2 * super::tunnels::ROUND_INTERVAL,
             connect_timeout: Duration::from_secs(1),
             hello_timeout: Duration::from_secs(2),
             connect_wait: Duration::from_secs(1),

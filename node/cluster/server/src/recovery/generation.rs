@@ -12,6 +12,7 @@ use callboard_base::tasks::Tasks;
 use callboard_network::meta::MetaClient;
 use callboard_network::peer::{NodeIdentity, NodeLinks};
 use callboard_raft::Groups;
+use futures_util::TryFutureExt;
 
 use super::marks::{superseded_text, write_generation};
 use super::proposal::RecoveryParticipant;
@@ -19,6 +20,7 @@ use super::proposal::RecoveryParticipant;
 /// How long a node may have an older generation than others before it stops: the recovery may be on
 /// its way to it.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// How often a node that is behind checks again.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Keeps the node's generation up to date. Returns, which stops the node, when the others have
@@ -32,11 +34,22 @@ pub async fn follow_generation(
 ) {
     let dir = &participant.dir;
     let mut behind_since = None;
+    let mut states = meta.watch();
+    let mut seen = peers.generation_seen();
     loop {
+        let own = || peers.identity().recovery_generation;
+        let is_behind = async {
+            tokio::select! {
+                biased;
+                _ = states.wait_for(|state| state.recovery_generation > own()).map_ok(drop) => {}
+                _ = seen.wait_for(|seen| *seen > own()).map_ok(drop) => {}
+            }
+            clock::next_beat(POLL_INTERVAL).await;
+        };
         tokio::select! {
             biased;
             () = tasks.stopping() => return,
-            () = clock::next_beat(POLL_INTERVAL) => {}
+            () = is_behind => {}
         }
 
         let identity = peers.identity();
@@ -57,6 +70,7 @@ pub async fn follow_generation(
                     tracing::error!(%error, "the generation of the cluster cannot be kept")
                 }
             }
+            behind_since = None;
             continue;
         }
 

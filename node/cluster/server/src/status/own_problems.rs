@@ -37,7 +37,7 @@ impl OwnProblemWatch {
                 biased;
                 () = self.joined.tasks().stopping() => return,
                 _ = refresh_ticks.tick() => self.refresh_problems(),
-                () = clock::next_beat(ANNOUNCE_INTERVAL) => {}
+                () = self.joined.next_poll(ANNOUNCE_INTERVAL) => {}
             }
 
             self.gossip.publish(|announcement| {

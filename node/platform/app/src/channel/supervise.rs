@@ -347,10 +347,10 @@ impl AppSupervisor<'_> {
 
     /// Runs one round of checks on a running app: port, health and configuration.
     async fn watch(&mut self) {
-        let until_probe = self.until_probe().unwrap_or(WATCH_INTERVAL);
-        let was_woken = self
-            .sleep_unless_woken(until_probe.min(WATCH_INTERVAL))
-            .await;
+        // The node wakes at each beat anyway.
+        let until_beat = clock::wall().until_next_multiple(WATCH_INTERVAL);
+        let until_probe = self.until_probe().unwrap_or(until_beat);
+        let was_woken = self.sleep_unless_woken(until_probe.min(until_beat)).await;
         self.transport.close_idle_connections();
         self.probes.close_idle_connections();
 

@@ -1,6 +1,6 @@
 //! Reads the resources again when their files change.
 //!
-//! The node checks the files twice a second. It reads them when they have changed and then stayed
+//! The node checks the files once a second. It reads them when they have changed and then stayed
 //! the same between two checks, so that it never reads a file that is being written. A check takes
 //! a few microseconds, and it also works for mounts and links as Kubernetes uses them. File system
 //! watches are not an option, because a machine has only a limited number of them for all its
@@ -33,7 +33,10 @@ use crate::{
     StateComponent, broker_checks, document, encryption, store, workflow,
 };
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the files are checked for a change.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long changed files must stay as they are before they are read. They may be half written.
+const SETTLE_TIME: Duration = Duration::from_millis(500);
 const SEE_LOG: &str = "read the reason in the log of that node, and correct the files";
 
 /// The directories and files with the resources, and the node that reads them.
@@ -312,7 +315,12 @@ impl ResourceSource {
         };
 
         loop {
-            let is_hot = live.current().configuration.hot_reload;
+            let is_hot = live.current().configuration.hot_reload && source.has_files();
+            let next_check = if last_state == loaded_state {
+                clock::next_beat(CHECK_INTERVAL)
+            } else {
+                tokio::time::sleep(SETTLE_TIME)
+            };
             tokio::select! {
                 biased;
                 () = tasks.stopping() => return,
@@ -321,7 +329,7 @@ impl ResourceSource {
                     let _ = reload_files().await;
                     continue;
                 }
-                () = clock::next_beat(CHECK_INTERVAL), if is_hot => {}
+                () = next_check, if is_hot => {}
             }
 
             let scanner = source.clone();
@@ -342,6 +350,10 @@ impl ResourceSource {
                 refreshed = clock::monotonic();
             }
         }
+    }
+
+    fn has_files(&self) -> bool {
+        !self.directories.is_empty() || !self.configurations.is_empty()
     }
 
     /// Captures the state of all files, including those with the secrets of local stores.
