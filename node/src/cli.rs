@@ -40,6 +40,7 @@ mod resolve;
 pub(crate) mod run_file;
 mod secret_flags;
 mod startup;
+mod threads;
 mod usage_errors;
 mod wait;
 
@@ -69,6 +70,7 @@ use report::{EXIT_USAGE, report};
 use startup::{prepare, resolve_launch, unix_seconds};
 use tokio::runtime::Runtime;
 
+use self::threads::NodeWorkload;
 use crate::boot::NodeStart;
 
 pub(crate) use startup::prepare_from;
@@ -226,7 +228,7 @@ fn run_node_command(
 
     let log = launch.log.clone();
     let result = if errors.is_empty() {
-        start(launch, program)
+        start(launch, env, program)
     } else {
         Err(errors.into())
     };
@@ -234,7 +236,11 @@ fn run_node_command(
 }
 
 /// Starts a node with valid settings, and waits until it has ended.
-fn start(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<u8> {
+fn start(
+    launch: resolve::NodeLaunch,
+    env: &ProcessEnv,
+    program: ProgramName,
+) -> anyhow::Result<u8> {
     if let Some(child) = launch.child.as_ref().filter(|child| child.is_missing()) {
         let program = child.program.to_string_lossy();
         let error = match program.starts_with('-') {
@@ -247,12 +253,23 @@ fn start(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<u8
 
     logging::init(&launch.log).map_err(anyhow::Error::msg)?;
     let log = launch.log.clone();
-    serve(prepare(launch, program)?, program, &log)
+    serve(prepare(launch, program)?, env, program, &log)
 }
 
 /// Runs the node on its own runtime until it ends by itself, on request or by force.
-fn serve(start: NodeStart, program: ProgramName, log: &logging::LogSettings) -> anyhow::Result<u8> {
-    let runtime = build_runtime()?;
+fn serve(
+    start: NodeStart,
+    env: &ProcessEnv,
+    program: ProgramName,
+    log: &logging::LogSettings,
+) -> anyhow::Result<u8> {
+    let mut builder = runtime_builder();
+    if env.get("TOKIO_WORKER_THREADS").is_none() {
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        builder.worker_threads(NodeWorkload::from_config(&start.config).worker_threads(cpus));
+    }
+    let runtime = builder.build().context("cannot start the runtime")?;
+
     let shutdown = ShutdownSignal::default();
     let temporary = start
         .data
@@ -342,15 +359,25 @@ async fn run_unless_forced(
     }
 }
 
-/// Builds a runtime with a thread for each core, or as many as tokio's `TOKIO_WORKER_THREADS` says.
+/// Builds a runtime with the defaults of [`runtime_builder`].
 fn build_runtime() -> anyhow::Result<Runtime> {
-    tokio::runtime::Builder::new_multi_thread()
+    runtime_builder()
+        .build()
+        .context("cannot start the runtime")
+}
+
+/// Configures a runtime with a thread for each CPU, or as many as `TOKIO_WORKER_THREADS` says.
+///
+/// Even with one thread it is of the multi-threaded kind: only that can hand its tasks to another
+/// thread while a write waits for the store.
+fn runtime_builder() -> tokio::runtime::Builder {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder
         .enable_all()
         .thread_name("callboard")
         .max_blocking_threads(MAX_BLOCKING_THREADS)
-        .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
-        .build()
-        .context("cannot start the runtime")
+        .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE);
+    builder
 }
 
 /// Adds recovery instructions to the error if data is corrupt.

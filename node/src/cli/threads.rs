@@ -1,0 +1,101 @@
+//! Decides how many threads run the tasks of a node.
+//!
+//! Each hop from one thread to another costs a wake-up, and tokio wakes a second thread whenever a
+//! task makes two others ready. So more threads than the work needs make each call slower and more
+//! expensive. Syncs of the log, compactions and heavy computations have threads of their own.
+//!
+//! # The tasks of one turn
+//!
+//! This turn writes state on three nodes, and arrives at another node than its owner. Each name is a
+//! task. `=>` crosses a socket, and `~>` goes to another thread; both wake a thread. `->` is a
+//! channel between two tasks, which wakes none if the node has one worker thread.
+//!
+//! ```text
+//! entrance   client => connection -> link => owner
+//! owner      link -> peer-call => app
+//! owner      app => connection -> proposal queue -> Raft core ~> log-writer ~> Raft core
+//!                                                            -> replication -> link => follower
+//! follower   link -> Raft core ~> log-writer ~> Raft core -> peer-call -> link => owner
+//! owner      link -> replication -> Raft core -> state machine -> connection => app
+//! owner      app => peer-call -> link => entrance
+//! entrance   link -> connection => client
+//! ```
+//!
+//! A link is three tasks: that of hyper for the socket, a reader and a writer. Router, mailbox, fence
+//! and the HTTP client have no task. They run in that of the request.
+
+use callboard_config::{Config, NodeRole};
+use callboard_types::GatewayRole;
+
+/// With fewer CPUs than this, a node leaves all but one to its app and to its own other threads.
+const MIN_CPUS_TO_SHARE: usize = 4;
+
+/// What a node does beside its app, as far as it decides about its threads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeWorkload {
+    /// It passes on the calls of one app, and stores nothing.
+    Sidecar,
+    /// It has an app, and may store replicas.
+    StorageWithApp,
+    /// It serves the whole cluster: a storage node without an app, or an ingress.
+    Shared,
+}
+
+impl NodeWorkload {
+    pub fn from_config(config: &Config) -> Self {
+        let is_ingress = config.ingress.port.is_some() || config.ingress.tls_port.is_some();
+        let is_gateway = config.role == Some(NodeRole::Gateway);
+
+        match config.enrolled_role() {
+            _ if is_ingress => Self::Shared,
+            Some(GatewayRole::Ingress) => Self::Shared,
+            Some(GatewayRole::Sidecar) => Self::Sidecar,
+            None if config.app.is_none() => Self::Shared,
+            None if is_gateway => Self::Sidecar,
+            None => Self::StorageWithApp,
+        }
+    }
+
+    /// Returns the number of worker threads for a process that may use `cpus` CPUs.
+    pub fn worker_threads(self, cpus: usize) -> usize {
+        match self {
+            Self::Sidecar => 1,
+            Self::StorageWithApp if cpus < MIN_CPUS_TO_SHARE => 1,
+            Self::StorageWithApp | Self::Shared => cpus,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_os::env::ProcessEnv;
+    use callboard_os::program_name::ProgramName;
+
+    use super::*;
+    use crate::cli::flags::FlagValues;
+    use crate::cli::resolve::resolve;
+
+    /// Returns the threads of a node with these flags on machines with 2 and with 16 CPUs.
+    fn threads(flags: &[(&'static str, &str)]) -> [usize; 2] {
+        let mut given = FlagValues::default();
+        for (name, value) in flags {
+            given.set(name, *value);
+        }
+        let env = ProcessEnv::from([("HOME", "/home/u")]);
+        let launch = resolve(given, &env, ProgramName::Callboard, None)
+            .unwrap_or_else(|errors| panic!("{errors}"));
+
+        [2, 16].map(|cpus| NodeWorkload::from_config(&launch.config).worker_threads(cpus))
+    }
+
+    #[test]
+    fn only_a_node_that_serves_the_cluster_takes_every_cpu() {
+        let app = ("app-port", "8080");
+        let gateway = ("role", "gateway");
+
+        assert_eq!(threads(&[app, gateway]), [1, 1]);
+        assert_eq!(threads(&[app]), [1, 16]);
+        assert_eq!(threads(&[("role", "storage")]), [2, 16]);
+        assert_eq!(threads(&[app, gateway, ("ingress-port", "8000")]), [2, 16]);
+    }
+}
