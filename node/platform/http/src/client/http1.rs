@@ -31,7 +31,7 @@ use callboard_base::shares::FairShares;
 use callboard_util::Instant;
 use http::header::{HeaderValue, TRANSFER_ENCODING};
 use http::{Method, Request, Response};
-use http_body::Body as _;
+use http_body::{Body as _, Frame};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -239,19 +239,14 @@ impl Http1Pool {
     /// [`SendError::NotSent`] if none can be opened.
     pub async fn ensure_connected(&self) -> Result<(), SendError> {
         let _permit = self.acquire_permit().await?;
-        let open = std::future::poll_fn(|cx| {
-            Poll::Ready(loop {
-                let Some(mut connection) = self.take_idle() else {
-                    break None;
-                };
-                let has_ended = connection.driver.drive(cx);
-                if !has_ended {
-                    break Some(connection);
-                }
-            })
+        let open = std::iter::from_fn(|| self.take_idle()).find_map(|mut connection| {
+            connection
+                .driver
+                .drive_without_waker()
+                .then_some(connection)
         });
 
-        let connection = match open.await {
+        let connection = match open {
             Some(connection) => connection,
             None => Box::pin(self.connect()).await?,
         };
@@ -334,12 +329,9 @@ impl Http1Pool {
             .await
             .map_err(|error| SendError::NotSent(error.to_string()))?;
 
-        let driver = ConnectionDriver {
-            future: Some(future),
-        };
         Ok(Box::new(Http1Connection {
             sender,
-            driver,
+            driver: ConnectionDriver::new(future),
             meter,
             responses: 0,
             is_warm: false,
@@ -356,6 +348,7 @@ impl Http1Pool {
         response.map(|incoming| HttpExchange {
             incoming,
             connection: Some(connection),
+            has_waited: false,
             pool: self.clone(),
             _permit: permit,
         })
@@ -375,6 +368,8 @@ pub struct HttpExchange {
     incoming: Incoming,
     /// The connection, or `None` once it has been returned to the pool or has failed.
     connection: Option<Box<Http1Connection>>,
+    /// Whether the last poll was pending, so that the next one probably finds data.
+    has_waited: bool,
     pool: Arc<Http1Pool>,
     _permit: OwnedSemaphorePermit,
 }
@@ -404,44 +399,51 @@ impl HttpExchange {
     /// Polls for the next chunk of the body. At the end, the connection returns to the pool if it
     /// can be used again.
     pub fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReadError>>> {
-        let mut no_waker = Context::from_waker(Waker::noop());
         loop {
-            // Poll the body before the connection, because a small body has arrived with the head.
-            // Only `drive` produces more data, so only it needs the task's waker.
-            let mut frame = Pin::new(&mut self.incoming).poll_frame(&mut no_waker);
-            if frame.is_pending() {
-                let ended = self
-                    .connection
-                    .as_mut()
-                    .is_none_or(|connection| connection.driver.drive(cx));
-                frame = Pin::new(&mut self.incoming).poll_frame(&mut no_waker);
-                if frame.is_pending() && ended {
-                    return Poll::Ready(Some(Err(ReadError::Broken(
-                        "connection closed".to_owned(),
-                    ))));
-                }
-            }
-
-            let frame = std::task::ready!(frame);
-            match frame {
+            match std::task::ready!(self.poll_frame(cx))? {
                 None => {
-                    self.finish(cx);
+                    self.finish();
                     return Poll::Ready(None);
                 }
-                Some(Ok(frame)) => {
+                Some(frame) => {
                     if let Ok(data) = frame.into_data() {
                         if self.incoming.is_end_stream() {
-                            self.finish(cx);
+                            self.finish();
                         }
                         return Poll::Ready(Some(Ok(data)));
                     }
                 }
-                Some(Err(error)) => {
-                    self.connection = None;
-                    return Poll::Ready(Some(Err(read_error(&error))));
-                }
             }
         }
+    }
+
+    /// Polls for the next frame, and drives the connection as far as that needs. Only the
+    /// connection produces more data, so only it needs the task's waker.
+    fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<Frame<Bytes>>, ReadError>> {
+        let mut no_waker = Context::from_waker(Waker::noop());
+        let mut take_frame = || Pin::new(&mut self.incoming).poll_frame(&mut no_waker);
+        let is_expected = std::mem::take(&mut self.has_waited);
+
+        let frame = match (take_frame(), &mut self.connection) {
+            (Poll::Ready(frame), _) => Some(frame),
+            (Poll::Pending, None) => None,
+            (Poll::Pending, Some(connection)) => {
+                let polled = connection.driver.poll_for(cx, is_expected, take_frame);
+                self.has_waited = polled.is_pending();
+                std::task::ready!(polled)
+            }
+        };
+
+        let Some(frame) = frame else {
+            return Poll::Ready(Err(ReadError::Broken("connection closed".to_owned())));
+        };
+        Poll::Ready(frame.transpose().map_err(|error| {
+            self.connection = None;
+            read_error(&error)
+        }))
     }
 
     /// Reads the whole body. Returns `None` if it is larger than `limit`.
@@ -477,12 +479,11 @@ impl HttpExchange {
     }
 
     /// Returns the connection to the pool, if it can be used again.
-    fn finish(&mut self, cx: &mut Context<'_>) {
+    fn finish(&mut self) {
         let Some(mut connection) = self.connection.take() else {
             return;
         };
-        let has_ended = connection.driver.drive(cx);
-        if !has_ended && connection.sender.is_ready() {
+        if connection.make_ready() {
             self.pool.return_idle(connection);
         }
     }
@@ -493,7 +494,7 @@ impl Drop for HttpExchange {
         // The caller does not read the body of a response that has none, so return the connection
         // here.
         if self.connection.is_some() && self.incoming.is_end_stream() {
-            self.finish(&mut Context::from_waker(Waker::noop()));
+            self.finish();
         }
     }
 }

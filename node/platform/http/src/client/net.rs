@@ -220,7 +220,7 @@ pub struct ByteMeter {
     written: AtomicU64,
     read: AtomicU64,
     is_reset: AtomicBool,
-    /// While it is true, reads without data ask the kernel whether the other side has closed the
+    /// Whether the next read without data asks the kernel if the other side has closed the
     /// connection. The async runtime would notice that only a little later, especially on a busy
     /// machine.
     checks_eof: AtomicBool,
@@ -241,6 +241,10 @@ impl ByteMeter {
 
     pub(crate) fn set_eof_check(&self, enabled: bool) {
         self.checks_eof.store(enabled, Ordering::Relaxed);
+    }
+
+    fn take_eof_check(&self) -> bool {
+        self.checks_eof.swap(false, Ordering::Relaxed)
     }
 }
 
@@ -270,9 +274,7 @@ impl AsyncRead for ClientStream {
             self.record_read(result, buf.filled().len() - before);
         }
 
-        let has_ended = read.is_pending()
-            && self.meter.checks_eof.load(Ordering::Relaxed)
-            && self.tcp().has_ended();
+        let has_ended = read.is_pending() && self.meter.take_eof_check() && self.tcp().has_ended();
         // A successful read without data signals the end of the stream.
         if has_ended { Poll::Ready(Ok(())) } else { read }
     }

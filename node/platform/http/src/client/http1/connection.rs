@@ -85,15 +85,25 @@ pub(super) struct Http1Connection {
 
 /// The connection's future. It must not be polled after its end.
 pub(super) struct ConnectionDriver {
-    pub future: Option<http1::Connection<TokioIo<ClientStream>, Body>>,
+    future: Option<http1::Connection<TokioIo<ClientStream>, Body>>,
+    /// Whether the last poll has left the waker of a task in the connection.
+    has_waker: bool,
 }
 
 impl ConnectionDriver {
+    pub(super) fn new(future: http1::Connection<TokioIo<ClientStream>, Body>) -> Self {
+        Self {
+            future: Some(future),
+            has_waker: false,
+        }
+    }
+
     /// Polls the connection. Returns whether it has ended.
-    pub(super) fn drive(&mut self, cx: &mut Context<'_>) -> bool {
+    fn drive(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(future) = &mut self.future else {
             return true;
         };
+        self.has_waker = true;
         match Pin::new(future).poll(cx) {
             Poll::Ready(_) => {
                 self.future = None;
@@ -101,6 +111,49 @@ impl ConnectionDriver {
             }
             Poll::Pending => false,
         }
+    }
+
+    /// Drives the connection until `take` is ready. Returns `None` if it has ended before.
+    ///
+    /// If the result `is_expected` now, the first attempt has no waker. A waker that is left in an
+    /// idle connection needs another poll to remove it.
+    pub(super) fn poll_for<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        is_expected: bool,
+        mut take: impl FnMut() -> Poll<T>,
+    ) -> Poll<Option<T>> {
+        if is_expected {
+            self.drive_without_waker();
+            if let Poll::Ready(result) = take() {
+                return Poll::Ready(Some(result));
+            }
+        }
+
+        let has_ended = self.drive(cx);
+        match take() {
+            Poll::Pending if has_ended => Poll::Ready(None),
+            Poll::Pending => Poll::Pending,
+            Poll::Ready(result) => Poll::Ready(Some(result)),
+        }
+    }
+
+    /// Polls the connection for no task, and returns whether it is open.
+    pub(super) fn drive_without_waker(&mut self) -> bool {
+        let has_ended = self.drive(&mut Context::from_waker(Waker::noop()));
+        self.has_waker = false;
+        !has_ended
+    }
+}
+
+impl Http1Connection {
+    /// Returns whether the connection can take a request, and polls it only if that is necessary.
+    /// Afterwards it has no waker, so queueing a request wakes no task.
+    pub(super) fn make_ready(&mut self) -> bool {
+        if self.driver.has_waker || !self.sender.is_ready() {
+            self.driver.drive_without_waker();
+        }
+        self.driver.future.is_some() && self.sender.is_ready()
     }
 }
 
@@ -149,6 +202,7 @@ pub(super) fn exchange(
     request: Request<Body>,
     gate: WriteGate<'_>,
 ) -> impl Future<Output = Result<Response<Incoming>, ExchangeFailure>> {
+    let is_ready = connection.make_ready();
     let Http1Connection {
         sender,
         driver,
@@ -157,15 +211,12 @@ pub(super) fn exchange(
         is_warm,
         ..
     } = connection;
-    // If the server has closed the idle connection, this poll notices it before anything is
-    // written. It uses a no-op waker, or queueing the request would needlessly wake this running
-    // task.
+    // hyper reads before it writes. So if the server has closed the idle connection, the next poll
+    // notices it, and returns the request unsent.
     meter.set_eof_check(!*is_warm);
-    let closed = driver.drive(&mut Context::from_waker(Waker::noop()));
-    meter.set_eof_check(false);
 
     let written_before = meter.written();
-    let response = if closed || !sender.is_ready() {
+    let response = if !is_ready {
         let error = SendError::NotSent("the connection was closed".to_owned());
         Err(ExchangeFailure {
             error,
@@ -184,17 +235,16 @@ pub(super) fn exchange(
         // `response` is polled with a no-op waker, so tokio's cooperative budget must not make it
         // yield: nothing would wake it again.
         let mut response = std::pin::pin!(tokio::task::unconstrained(response?));
+        let mut was_woken = false;
         let outcome = std::future::poll_fn(|cx| {
-            let ended = driver.drive(cx);
-            // The response can only arrive through `drive`, so it needs no waker of its own.
-            match response
-                .as_mut()
-                .poll(&mut Context::from_waker(Waker::noop()))
-            {
-                Poll::Pending if ended => Poll::Ready(None),
-                Poll::Pending => Poll::Pending,
-                Poll::Ready(result) => Poll::Ready(Some(result)),
-            }
+            // The response can only arrive through the driver, so it needs no waker of its own.
+            let take_response = || {
+                response
+                    .as_mut()
+                    .poll(&mut Context::from_waker(Waker::noop()))
+            };
+            let is_expected = std::mem::replace(&mut was_woken, true);
+            driver.poll_for(cx, is_expected, take_response)
         });
         let outcome = outcome.await;
         let was_written = meter.written() > written_before;
