@@ -4,11 +4,14 @@
 //! from it.
 
 use std::borrow::Cow;
+use std::hash::BuildHasher;
 use std::time::Duration;
 
 use callboard_config::metrics::MetricsSpec;
 use callboard_http::grpc;
+use hashbrown::HashTable;
 use http::{Method, StatusCode};
+use parking_lot::RwLock;
 use prometheus::core::Collector;
 use prometheus::proto::MetricType::COUNTER;
 use prometheus::proto::{Counter, Metric, MetricFamily};
@@ -108,6 +111,38 @@ pub struct HttpCalls {
     response_bytes: Histogram,
     paths: PathLabels,
     includes_verbs: bool,
+    /// The series that calls have had, by their labels. A call finds both of its histograms with
+    /// one lookup. There are no more than `latency` has.
+    series: RwLock<HashTable<KnownSeries>>,
+    hasher: foldhash::fast::RandomState,
+}
+
+/// The labels of a series: its verb and the parts of its path, and its status.
+type SeriesLabels<T> = ([T; 4], StatusCode);
+
+struct KnownSeries {
+    labels: SeriesLabels<Box<str>>,
+    series: HttpSeries,
+}
+
+impl KnownSeries {
+    fn has_labels(&self, (texts, status): &SeriesLabels<&str>) -> bool {
+        let (own_texts, own_status) = &self.labels;
+        own_status == status && own_texts.iter().map(|text| &**text).eq(*texts)
+    }
+}
+
+/// The histograms of one combination of method, path and status.
+struct HttpSeries {
+    latency: Histogram,
+    request_bytes: Histogram,
+}
+
+impl HttpSeries {
+    fn observe(&self, call: &HttpCall<'_>) {
+        self.latency.observe(milliseconds(call.duration));
+        self.request_bytes.observe(call.request_bytes as f64);
+    }
 }
 
 impl HttpCalls {
@@ -149,6 +184,8 @@ impl HttpCalls {
             response_bytes: response_bytes.expect("the name is valid, and the bounds rise"),
             paths: PathLabels::new(spec, names.prefix),
             includes_verbs: !excludes_verbs,
+            series: RwLock::default(),
+            hasher: foldhash::fast::RandomState::default(),
         }
     }
 
@@ -167,20 +204,48 @@ impl HttpCalls {
         } else {
             ""
         };
+        let candidate = self.paths.candidate(call.path);
+        self.response_bytes.observe(call.response_bytes as f64);
+
+        let [head, placeholder, tail] = candidate.parts;
+        let labels = ([verb, head, placeholder, tail], call.status);
+        let hash = self.hasher.hash_one(labels);
+        if let Some(known) = self
+            .series
+            .read()
+            .find(hash, |known| known.has_labels(&labels))
+        {
+            return known.series.observe(call);
+        }
+
         // A successful `OPTIONS` does not prove that the path exists: many servers accept a CORS
         // preflight for every path.
         let evidence =
             LabelEvidence::from_success(call.status.is_success() && call.method != Method::OPTIONS);
-        let path = self.paths.label_for(call.path, evidence);
-        let labels = [verb, &*path, call.status.as_str()];
+        let path = candidate.bound(evidence);
+        let series = self.series_for([verb, &path, call.status.as_str()]);
+        series.observe(call);
 
-        self.latency
-            .with_label_values(&labels)
-            .observe(milliseconds(call.duration));
-        self.request_bytes
-            .with_label_values(&labels[..self.names.request_labels.len()])
-            .observe(call.request_bytes as f64);
-        self.response_bytes.observe(call.response_bytes as f64);
+        // Paths beyond the limit share a label. Their number has no limit, so they get no entry.
+        if path == candidate.parts.concat() {
+            let (texts, status) = labels;
+            let rehash = |known: &KnownSeries| self.hasher.hash_one(&known.labels);
+            self.series
+                .write()
+                .entry(hash, |known| known.has_labels(&labels), rehash)
+                .or_insert(KnownSeries {
+                    labels: (texts.map(Box::from), status),
+                    series,
+                });
+        }
+    }
+
+    fn series_for(&self, labels: [&str; 3]) -> HttpSeries {
+        let request_labels = &labels[..self.names.request_labels.len()];
+        HttpSeries {
+            latency: self.latency.with_label_values(&labels),
+            request_bytes: self.request_bytes.with_label_values(request_labels),
+        }
     }
 }
 

@@ -11,7 +11,6 @@ use std::collections::HashSet;
 
 use callboard_config::metrics::MetricsSpec;
 use parking_lot::RwLock;
-use smallvec::SmallVec;
 
 use super::label_rules::{LabelRewrite, apply_rewrites, rules_for};
 use super::path_patterns::PathPatterns;
@@ -51,27 +50,51 @@ impl PathLabels {
         }
     }
 
-    /// Returns the label value under which a call to `path` is recorded.
-    pub fn label_for<'a>(&'a self, path: &'a str, evidence: LabelEvidence) -> Cow<'a, str> {
-        if let Some(pattern) = self
+    /// Returns the label value that a call to `path` gets while there is room for more values.
+    pub fn candidate<'a>(&'a self, path: &'a str) -> PathCandidate<'a> {
+        let pattern = self
             .patterns
             .as_ref()
-            .and_then(|patterns| patterns.find(path))
-        {
-            return Cow::Borrowed(pattern);
+            .and_then(|patterns| patterns.find(path));
+        match pattern {
+            Some(pattern) => PathCandidate::whole(pattern, None),
+            None if !self.labels_unmatched => {
+                PathCandidate::whole(if path == APP_CONFIG_PATH { path } else { "" }, None)
+            }
+            None => match strip_ids(path) {
+                Some(parts) => PathCandidate {
+                    parts,
+                    limit: Some(&self.without_ids),
+                },
+                None => PathCandidate::whole(path, Some(&self.values)),
+            },
         }
+    }
+}
 
-        if !self.labels_unmatched {
-            return Cow::Borrowed(if path == APP_CONFIG_PATH {
-                APP_CONFIG_PATH
-            } else {
-                ""
-            });
+/// The label value of a path before the limit on values is applied. Building it allocates nothing.
+pub(super) struct PathCandidate<'a> {
+    /// The value is these texts in a row.
+    pub parts: [&'a str; 3],
+    /// `None` for a value that callers cannot choose.
+    limit: Option<&'a BoundedLabel>,
+}
+
+impl<'a> PathCandidate<'a> {
+    fn whole(value: &'a str, limit: Option<&'a BoundedLabel>) -> Self {
+        Self {
+            parts: [value, "", ""],
+            limit,
         }
+    }
 
-        match strip_ids(path) {
-            whole @ Cow::Borrowed(_) => self.values.bound(whole, evidence),
-            shortened @ Cow::Owned(_) => self.without_ids.bound(shortened, evidence),
+    /// Returns the label value under which the call is recorded. Once that has been the candidate
+    /// itself, it always is.
+    pub fn bound(&self, evidence: LabelEvidence) -> Cow<'a, str> {
+        let value = Cow::Owned(self.parts.concat());
+        match self.limit {
+            Some(limit) => limit.bound(value, evidence),
+            None => value,
         }
     }
 }
@@ -166,55 +189,43 @@ impl LabelValues {
     }
 }
 
-/// Removes ids and keys from a path of the Dapr API. Any other path is returned borrowed.
-fn strip_ids(path: &str) -> Cow<'_, str> {
-    let names = path.strip_prefix('/').unwrap_or(path);
-
-    match split_segments(names)[..] {
-        // Requests from a node to its app. Dapr's dashboards expect them without the first slash.
-        ["actors", actor_type, id, ..] => {
-            let rest = &names["actors//".len() + actor_type.len() + id.len()..];
-            ["actors/", actor_type, "/{id}", rest].concat().into()
-        }
-        [
-            version,
-            api @ ("state" | "secrets" | "configuration"),
-            store,
-            ..,
-        ] if version.starts_with("v1.0") => format!("/{version}/{api}/{store}").into(),
-        [version, "jobs", _] if version.starts_with("v1.0") => {
-            format!("/{version}/jobs/{{name}}").into()
-        }
-        [version, "workflows", component, _] if version.starts_with("v1.0") => {
-            format!("/{version}/workflows/{component}/{{instanceId}}").into()
-        }
-        [version, "workflows", component, _, verb, ..]
-            if version.starts_with("v1.0") && verb != "start" =>
-        {
-            format!("/{version}/workflows/{component}/{{instanceId}}/{verb}").into()
-        }
-        [version, "actors", actor_type, _, part, ..] if version.starts_with("v1.0") => {
-            ["/", version, "/actors/", actor_type, "/{id}/", part]
-                .concat()
-                .into()
-        }
-        _ => path.into(),
-    }
-}
-
-/// Splits a path into at most six parts, like `splitn`. Every call of an actor does this twice, and
-/// a scan of the bytes is cheaper than a search for each short segment.
-fn split_segments(path: &str) -> SmallVec<[&str; 6]> {
-    let mut segments = SmallVec::new();
-    let mut rest = path;
-    while segments.len() < 5
-        && let Some(slash) = rest.bytes().position(|byte| byte == b'/')
+/// Removes ids and keys from a path of the Dapr API, and returns the parts of what remains. Returns
+/// `None` for any other path, and for one without a leading slash.
+fn strip_ids(path: &str) -> Option<[&str; 3]> {
+    // The positions of the first slashes. Those that the path lacks are at its end.
+    let mut slashes = [path.len(); 6];
+    let mut count = 0;
+    for (slash, found) in slashes
+        .iter_mut()
+        .zip(memchr::memchr_iter(b'/', path.as_bytes()))
     {
-        segments.push(&rest[..slash]);
-        rest = &rest[slash + 1..];
+        *slash = found;
+        count += 1;
     }
-    segments.push(rest);
-    segments
+    if slashes[0] != 0 || count < 3 {
+        return None;
+    }
+    let segment = |index: usize| &path[slashes[index] + 1..slashes[index + 1]];
+    let first = |segments: usize| &path[..slashes[segments]];
+
+    if segment(0) == "actors" {
+        // Requests from a node to its app. Dapr's dashboards expect them without the first slash.
+        return Some([&first(2)[1..], "/{id}", &path[slashes[3]..]]);
+    }
+    if !segment(0).starts_with("v1.0") {
+        return None;
+    }
+
+    match (segment(1), count) {
+        ("actors", 5..) => Some([first(3), "/{id}/", segment(4)]),
+        ("state" | "secrets" | "configuration", _) => Some([first(3), "", ""]),
+        ("jobs", 3) => Some([first(2), "/{name}", ""]),
+        ("workflows", 4) => Some([first(3), "/{instanceId}", ""]),
+        ("workflows", 5..) if segment(4) != "start" => {
+            Some([first(3), "/{instanceId}/", segment(4)])
+        }
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -226,7 +237,8 @@ mod tests {
         let labels = PathLabels::new(spec, "dapr_http_server");
         move |path| {
             labels
-                .label_for(path, LabelEvidence::Confirmed)
+                .candidate(path)
+                .bound(LabelEvidence::Confirmed)
                 .into_owned()
         }
     }
