@@ -56,6 +56,12 @@ impl KeyBuilder {
     /// Adds the beginning of a text. The result is a prefix of the keys of all texts with this
     /// beginning.
     pub fn text_prefix(mut self, prefix: &str) -> Self {
+        // Few texts have a NUL.
+        if !prefix.as_bytes().contains(&ESCAPE) {
+            self.0.extend_from_slice(prefix.as_bytes());
+            return self;
+        }
+
         for &byte in prefix.as_bytes() {
             self.0.push(byte);
             if byte == ESCAPE {

@@ -58,9 +58,11 @@ impl ServiceInvoker {
         headers.remove(HOST);
         internal_headers::strip(headers);
 
-        let method = method::normalize(request.uri().path()).map_err(|reason| {
-            GrpcStatus::new(Code::InvalidArgument, format!("invalid method: {reason}"))
-        })?;
+        let method = method::normalize(request.uri().path())
+            .map_err(|reason| {
+                GrpcStatus::new(Code::InvalidArgument, format!("invalid method: {reason}"))
+            })?
+            .into_owned();
         let timeout = StartTimeout::from_headers(request.headers());
         let invocation = InvokeRequest {
             origin: self.origin,

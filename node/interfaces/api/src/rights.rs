@@ -18,6 +18,7 @@ use base64::prelude::BASE64_STANDARD;
 use callboard_app::API_TOKEN;
 use callboard_cluster::operators::derive_token;
 use callboard_cluster_core::OperatorRole;
+use callboard_http::rare_headers::RareHeaders;
 use callboard_machine::meta::OperatorSecret;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
@@ -74,7 +75,7 @@ impl AcceptedTokens {
         right: RouteRight,
         headers: &mut HeaderMap,
     ) -> Result<Option<OperatorRole>, AccessDenied> {
-        let presented = headers.remove(API_TOKEN);
+        let presented = headers.remove_rare(&API_TOKEN);
         let presented = presented.as_ref().map(|value| value.as_bytes());
         let is_app = match (presented, &self.app_token) {
             (Some(presented), Some(token)) => constant_time_eq(presented, token.as_bytes()),
@@ -151,8 +152,11 @@ fn password(headers: &HeaderMap) -> Option<Vec<u8>> {
 
 /// Returns the credentials in `Authorization`, if it uses this scheme.
 pub fn credentials<'a>(headers: &'a HeaderMap, scheme: &str) -> Option<&'a str> {
-    let (actual_scheme, credentials) =
-        headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    let (actual_scheme, credentials) = headers
+        .get_rare(&AUTHORIZATION)?
+        .to_str()
+        .ok()?
+        .split_once(' ')?;
     actual_scheme
         .eq_ignore_ascii_case(scheme)
         .then(|| credentials.trim())

@@ -6,6 +6,7 @@
 
 use http::HeaderMap;
 use http::header::{CONNECTION, HeaderName, HeaderValue};
+use smallvec::SmallVec;
 
 /// Changes the caller's headers into those of the request to an app or an external endpoint.
 pub fn filter_request(headers: &mut HeaderMap) {
@@ -28,7 +29,7 @@ enum HeaderAction {
 
 fn filter(headers: &mut HeaderMap, action: fn(&str) -> HeaderAction) {
     // Most requests lose few headers or none, so these lists stay short.
-    let mut dropped: Vec<HeaderName> = Vec::new();
+    let mut dropped = SmallVec::<[HeaderName; 4]>::new();
     let mut prefixed: Vec<HeaderName> = Vec::new();
     for name in headers.keys() {
         match action(name.as_str()) {
@@ -38,7 +39,7 @@ fn filter(headers: &mut HeaderMap, action: fn(&str) -> HeaderAction) {
         }
     }
 
-    if headers.contains_key(CONNECTION) {
+    if dropped.contains(&CONNECTION) {
         let listed = headers
             .get_all(CONNECTION)
             .iter()

@@ -8,6 +8,7 @@
 //! The method of an app ([`InvokedMethod`]) is a path below the app's root. The app gets it as the
 //! caller has sent it: only `.` and `..` are resolved, as clients do themselves.
 
+use std::borrow::Cow;
 use std::fmt::Write;
 
 use callboard_http::escaping::{PlusMeaning, UnescapeError, percent_decode};
@@ -122,10 +123,10 @@ pub enum MethodError {
 /// # Errors
 ///
 /// The method has a forbidden character or a control character.
-pub fn normalize(method: &str) -> Result<String, MethodError> {
+pub fn normalize(method: &str) -> Result<Cow<'_, str>, MethodError> {
     check_characters(method.as_bytes())?;
     if !method.contains(['/', '.']) {
-        return Ok(method.to_owned());
+        return Ok(method.into());
     }
 
     let mut segments: Vec<&str> = Vec::new();
@@ -138,7 +139,7 @@ pub fn normalize(method: &str) -> Result<String, MethodError> {
             name => segments.push(name),
         }
     }
-    Ok(segments.join("/"))
+    Ok(segments.join("/").into())
 }
 
 /// Refuses characters that end a path, or are not allowed in one.

@@ -97,19 +97,22 @@ fn into_uri(path: String) -> Uri {
 
 /// Appends one segment. Encodes everything that would end or change it, including `/` and `%`.
 pub fn push_segment(path: &mut String, segment: &str) {
-    for byte in segment.bytes() {
-        if byte != b'/' && byte != b'%' && is_plain(byte) {
-            path.push(byte as char);
-        } else {
-            path.push_str(percent_encode_byte(byte));
-        }
-    }
+    push_encoded(path, segment, |byte| byte != b'/' && is_plain(byte));
 }
 
 /// Appends a normalised method. Slashes stay; everything else is encoded as in a segment.
 pub fn push_method(path: &mut String, method: &str) {
-    for byte in method.bytes() {
-        if byte != b'%' && is_plain(byte) {
+    push_encoded(path, method, is_plain);
+}
+
+/// Appends a text, and encodes each byte that does not stay.
+fn push_encoded(path: &mut String, text: &str, stays: impl Fn(u8) -> bool) {
+    if text.bytes().all(&stays) {
+        return path.push_str(text);
+    }
+
+    for byte in text.bytes() {
+        if stays(byte) {
             path.push(byte as char);
         } else {
             path.push_str(percent_encode_byte(byte));
@@ -131,7 +134,9 @@ pub fn push_keeping_escapes(path: &mut String, method: &[u8]) {
 
 /// Whether a character of a path needs no escape.
 fn is_plain(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@!'()*[]".contains(&byte)
+    // The last range has `&'()*+,-./`, the digits, `:` and `;`, but not `%`.
+    matches!(byte, b'a'..=b'z' | b'A'..=b'Z' | b'&'..=b';')
+        || matches!(byte, b'!' | b'$' | b'=' | b'@' | b'[' | b']' | b'_' | b'~')
 }
 
 #[cfg(test)]

@@ -11,14 +11,14 @@ use callboard_types::Timestamp;
 use callboard_util::Instant;
 use callboard_util::wall_clock::{ClockJumpDetector, ClockVerdict};
 use parking_lot::Mutex;
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::{ClockId, Timespec, clock_gettime};
 use tokio::sync::watch;
 
 use crate::simulated;
 
 /// The value of the monotonic clock at process start. It leaves space for earlier instants, such
 /// as that of the last call of an actor that another node has handed over.
-const START_OFFSET: Duration = Duration::from_secs(365 * 24 * 3600);
+const START_OFFSET_MICROS: u64 = 365 * 24 * 3600 * 1_000_000;
 /// Two readings within this time count as simultaneous.
 const MAX_READING_GAP: Duration = Duration::from_millis(5);
 /// The maximum number of retries if the thread was interrupted between two readings.
@@ -36,10 +36,12 @@ pub fn wall() -> Timestamp {
 /// Reads a clock that never goes back. It also counts the time in which the machine was suspended,
 /// since the leases that this node holds run out then, too.
 pub fn monotonic() -> Instant {
-    static START: OnceLock<Duration> = OnceLock::new();
-    let now = since_boot();
-    let since_start = now.saturating_sub(*START.get_or_init(|| now));
-    Instant(u64::try_from((START_OFFSET + since_start).as_micros()).unwrap_or(u64::MAX))
+    static START: OnceLock<u64> = OnceLock::new();
+
+    // A call reads this clock two dozen times, and arithmetic on a `Duration` is slow.
+    let uptime = since_boot();
+    let now = uptime.as_secs() * 1_000_000 + u64::from(uptime.subsec_micros());
+    Instant(START_OFFSET_MICROS + now.saturating_sub(*START.get_or_init(|| now)))
 }
 
 /// Returns the wall clock at the first reading, plus the time since then, including time in which
@@ -92,9 +94,13 @@ pub fn beats(period: Duration) -> tokio::time::Interval {
 
 /// Returns the time since the start of the machine. Unlike [`monotonic`], it is the same in all its
 /// processes.
+#[inline]
 pub fn since_boot() -> Duration {
     match simulated::machine() {
-        None => Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default(),
+        None => {
+            let Timespec { tv_sec, tv_nsec } = clock_gettime(ClockId::Boottime);
+            Duration::new(tv_sec as u64, tv_nsec as u32)
+        }
         Some(machine) => machine.since_boot(),
     }
 }

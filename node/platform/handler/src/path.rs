@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use callboard_http::escaping::{UnescapeError, path_unescape};
+use callboard_util::parse::any_byte;
 use http::Method;
 
 /// The first segment of a path of the Dapr API.
@@ -85,6 +86,7 @@ pub fn unescape<'a>(parameter: &'static str, segment: &'a str) -> Result<Cow<'a,
 pub fn strip_keyed_prefix<'a>(path: &'a str, prefix: &str, name_count: usize) -> Option<&'a str> {
     let rest = path.strip_prefix(prefix)?;
     let mut names = rest.split('/').take(name_count);
-    let has_dot_segment = rest.contains('.') && names.any(|name| matches!(name, "." | ".."));
+    let has_dot_segment = any_byte(rest.as_bytes(), |byte| byte == b'.')
+        && names.any(|name| matches!(name, "." | ".."));
     (!has_dot_segment).then_some(rest)
 }

@@ -4,6 +4,8 @@
 
 use std::borrow::Cow;
 
+use callboard_util::parse::any_byte;
+
 /// Why a text cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UnescapeError {
@@ -34,9 +36,9 @@ pub fn path_unescape(text: &str) -> Result<Cow<'_, str>, UnescapeError> {
 }
 
 fn unescape(text: &str, plus: PlusMeaning) -> Result<Cow<'_, str>, UnescapeError> {
-    let needs_decoding = text
-        .bytes()
-        .any(|byte| byte == b'%' || (byte == b'+' && plus == PlusMeaning::Space));
+    let needs_decoding = any_byte(text.as_bytes(), |byte| {
+        byte == b'%' || (byte == b'+' && plus == PlusMeaning::Space)
+    });
     if !needs_decoding {
         return Ok(Cow::Borrowed(text));
     }

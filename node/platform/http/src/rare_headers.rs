@@ -25,7 +25,7 @@ impl RareHeaders for HeaderMap {
         if self.keys_len() > MAX_LINEAR_SCAN {
             return self.contains_key(name);
         }
-        self.keys().any(|other| other.as_str() == name.as_str())
+        self.keys().any(|other| other == name)
     }
 
     #[inline]

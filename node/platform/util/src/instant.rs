@@ -19,9 +19,11 @@ impl Instant {
 
     /// Adds `span`, rounded up to a whole microsecond so that nothing is due early; saturates
     /// at [`Instant::MAX`].
+    #[inline]
     pub fn saturating_add(self, span: Duration) -> Self {
-        let micros = span.as_nanos().div_ceil(1_000);
-        Self(u64::try_from(micros).map_or(u64::MAX, |micros| self.0.saturating_add(micros)))
+        let whole = span.as_secs().saturating_mul(1_000_000);
+        let fraction = u64::from(span.subsec_nanos().div_ceil(1_000));
+        Self(self.0.saturating_add(whole).saturating_add(fraction))
     }
 
     /// Subtracts `span`; saturates at [`Instant::ZERO`].

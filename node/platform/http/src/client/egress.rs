@@ -18,6 +18,8 @@ use callboard_base::sockets::is_local_address;
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
 
+use crate::rare_headers::RareHeaders;
+
 const EGRESS_HEADER: HeaderName = HeaderName::from_static("callboard-egress");
 
 /// The addresses at which clouds give machines and containers their credentials.
@@ -58,7 +60,7 @@ pub fn mark(headers: &mut HeaderMap) {
 
 /// Whether a node has sent this request for its caller.
 pub fn is_marked(headers: &HeaderMap) -> bool {
-    headers.contains_key(EGRESS_HEADER)
+    headers.has_rare(&EGRESS_HEADER)
 }
 
 /// Checks all addresses of one host.

@@ -10,6 +10,7 @@ use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue, MaxSizeReached};
 
 use super::status::METADATA_BASE64;
+use crate::rare_headers::RareHeaders;
 use crate::trace_context;
 use crate::trace_context::TRACEPARENT;
 
@@ -24,7 +25,7 @@ pub fn is_grpc(content_type: &HeaderValue) -> bool {
 
 /// Parses the caller's `grpc-timeout` header, which consists of at most eight digits and a unit.
 pub fn timeout(metadata: &HeaderMap) -> Option<Duration> {
-    let text = metadata.get(GRPC_TIMEOUT)?.to_str().ok()?;
+    let text = metadata.get_rare(&GRPC_TIMEOUT)?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let is_number =
         (1..=8).contains(&digits.len()) && digits.bytes().all(|digit| digit.is_ascii_digit());
@@ -111,12 +112,12 @@ fn is_permanent_header(name: &str) -> bool {
 ///
 /// The header map is full.
 pub fn add_traceparent_from_binary(headers: &mut HeaderMap) -> Result<(), MaxSizeReached> {
-    if headers.contains_key(TRACEPARENT) {
+    if headers.has_rare(&TRACEPARENT) {
         return Ok(());
     }
 
     let binary_trace = headers
-        .get(TRACE_BIN)
+        .get_rare(&TRACE_BIN)
         .and_then(|binary| METADATA_BASE64.decode(binary.as_bytes()).ok());
     if let Some(parent) = binary_trace.and_then(|binary| trace_context::from_binary(&binary)) {
         headers.try_insert(TRACEPARENT, parent)?;

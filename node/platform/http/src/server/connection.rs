@@ -100,7 +100,7 @@ pub(super) async fn run(
         biased;
         () = poll_when_woken(shared.cut.cancelled()) => Ok(()),
         result = served => result,
-        () = poll_when_woken(activity.evicted()) => Ok(()),
+        () = activity.evicted() => Ok(()),
     };
     if let Err(error) = result {
         // Clients may leave at any time, so this does not concern operators.

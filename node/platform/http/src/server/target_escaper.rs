@@ -9,6 +9,8 @@
 //!
 //! Source: RFC 9112, sections 3 (request line), 6.3 (length of a body) and 7.1 (chunks).
 
+use callboard_util::parse::any_byte;
+
 use crate::escaping::{escape_target, may_need_escape};
 
 /// The maximum number of bytes buffered for an incomplete line. hyper does not accept a longer
@@ -127,8 +129,7 @@ impl TargetEscaper {
             .and_then(|line| self.expected.after_line(line));
         self.expected = next.unwrap_or(ExpectedInput::Unknown);
 
-        let is_replaced =
-            is_request_line && (was_split || line.iter().copied().any(may_need_escape));
+        let is_replaced = is_request_line && (was_split || any_byte(line, may_need_escape));
         is_replaced.then(|| escape_request_line(line))
     }
 }
@@ -158,7 +159,13 @@ impl ExpectedInput {
     }
 
     fn after_header(body: Option<DeclaredBody>, line: &[u8]) -> Option<Self> {
-        let colon = line.iter().position(|byte| *byte == b':')?;
+        // The headers below begin with one of these three letters.
+        let initial = line.first()?.to_ascii_lowercase();
+        if initial.is_ascii_lowercase() && !matches!(initial, b'c' | b't' | b'u') {
+            return Some(Self::Header(body));
+        }
+
+        let colon = memchr::memchr(b':', line)?;
         let name = &line[..colon];
         let value = line[colon + 1..].trim_ascii();
 

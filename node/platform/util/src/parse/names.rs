@@ -168,13 +168,15 @@ pub fn check(kind: NameKind, name: &str) -> Result<(), Error> {
     }
 
     let is_forbidden = |byte| matches!(byte, b'#' | b'?' | b'\0' | b'/' | b'\\');
-    if name.bytes().any(is_forbidden) {
+    if super::any_byte(name.as_bytes(), is_forbidden) {
         return Err(Error::Forbidden {
             kind,
             name: excerpt(),
         });
     }
-    if let Some(position) = name.bytes().position(|byte| byte.is_ascii_control()) {
+    if super::any_byte(name.as_bytes(), |byte| byte.is_ascii_control())
+        && let Some(position) = name.bytes().position(|byte| byte.is_ascii_control())
+    {
         return Err(Error::Control {
             kind,
             position,

@@ -11,14 +11,17 @@ pub(super) const MAX_PART_BYTES: usize = 38;
 
 /// Returns what follows `/actors/{type}/{id}/method/` in the path of a turn.
 fn raw_method(path: &str) -> &str {
-    let mut slashes = path.bytes().enumerate().filter(|(_, byte)| *byte == b'/');
-    slashes.nth(4).map_or("", |(index, _)| &path[index + 1..])
+    let names = path.strip_prefix("/actors/").unwrap_or_default();
+    let end_of_id = memchr::memchr_iter(b'/', names.as_bytes()).nth(1);
+    end_of_id
+        .and_then(|index| names[index..].strip_prefix("/method/"))
+        .unwrap_or_default()
 }
 
 /// Returns the percent-decoded method in the path of a turn, as the caller wrote it.
 pub(super) fn decoded_method(path: &str) -> Cow<'_, str> {
     let method = raw_method(path);
-    if method.contains('%') {
+    if method.bytes().any(|byte| byte == b'%') {
         percent_encoding::percent_decode_str(method).decode_utf8_lossy()
     } else {
         method.into()

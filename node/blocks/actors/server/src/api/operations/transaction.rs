@@ -94,7 +94,7 @@ pub fn parse_operations(body: &[u8], now: Timestamp) -> Result<Vec<ActorOp>, Err
 
 fn parse_row(row: &RawValue, now: Timestamp) -> Result<TransactionRow, Error> {
     let fields = JsonFields::parse(row.get().as_bytes())?;
-    let operation = fields.string("operation")?.unwrap_or_default();
+    let operation = fields.text("operation")?.unwrap_or_default();
     if operation.is_empty() {
         return Err(Error::NoOperation);
     }
@@ -104,10 +104,10 @@ fn parse_row(row: &RawValue, now: Timestamp) -> Result<TransactionRow, Error> {
         .filter(|request| *request != "null")
         .map(|request| JsonFields::parse(request.as_bytes()));
     let request = request.transpose()?;
-    let is_upsert = match operation.as_str() {
+    let is_upsert = match &*operation {
         "upsert" => true,
         "delete" => false,
-        _unknown => return Err(Error::Unsupported(operation)),
+        _unknown => return Err(Error::Unsupported(operation.into_owned())),
     };
     let request = request.ok_or(Error::NoRequest)?;
     let key = request
