@@ -24,6 +24,7 @@ use bytes::Bytes;
 use callboard_base::clock;
 use callboard_base::held::BodyOrigin;
 use callboard_base::sockets::is_local_address;
+use callboard_base::tasks::pin_in_place;
 use callboard_handler::large_requests::begin_in_pool;
 use callboard_handler::span_tags::tag_headers;
 use callboard_handler::{HandlerFuture, UnaryCall, streams, unary};
@@ -94,7 +95,7 @@ impl GrpcApi {
 
 impl RequestHandler for GrpcApi {
     fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
-        Box::pin(self.serve_request(request))
+        pin_in_place(|| self.serve_request(request))
     }
 
     fn for_client(&self, client: SocketAddr) -> Self {
@@ -229,7 +230,7 @@ impl GrpcApiInner {
         let accepted = add_traceparent_from_binary(headers)
             .map_err(InvalidTraceHeaders::from)
             .and_then(|()| trace_context::accept(headers, rand::random, export::should_sample));
-        let trace = match accepted {
+        let mut trace = match accepted {
             Ok(trace) => trace,
             Err(invalid) => {
                 // The token is not checked yet, so this refusal counts as unauthenticated.
@@ -288,6 +289,8 @@ impl GrpcApiInner {
         };
 
         tag_service_invocation(span, &response);
+        // No later response has this value, so it would only push others out of HPACK's table.
+        trace.traceparent.set_sensitive(true);
         trace.add_to_response(response.headers_mut());
         response
     }

@@ -32,9 +32,9 @@ use std::sync::Arc;
 use body::Body;
 use callboard_admin::AdminRoute;
 use callboard_console::ConsoleBackend;
-use callboard_handler::NodePhase;
 use callboard_handler::large_requests::{self, ParsedPart};
 use callboard_handler::path::RouteError;
+use callboard_handler::{HandlerFuture, NodePhase};
 use callboard_http::server::{ConnectionTransport, RequestHandler, ResponseFuture, ServedResponse};
 use callboard_http::sites::SiteRules;
 use callboard_http::{body, error};
@@ -42,7 +42,6 @@ use callboard_invoke::ServiceInvoker;
 use callboard_registry_server::RegistryAudience;
 use callboard_telemetry::metrics::Metrics;
 use error::{no_content, text};
-use futures_util::future::{BoxFuture, Either};
 use http::header::HeaderValue;
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -150,28 +149,24 @@ impl RequestHandler for HttpApi {
 
         let inner = &self.inner;
         let client = self.client;
-        let response = inner
-            .middleware
-            .serve(request, client, move |routed, mut request| {
-                if let Some(forwarder) = &inner.apis.forwarder
-                    && let Ok(route) = &routed
-                    && let Some(response) = forwarding::try_forward(forwarder, route, &mut request)
-                {
-                    return Either::Left(response);
-                }
+        let dispatch = move |routed: Result<ApiRoute, RouteError>, mut request: Request<Body>| {
+            if let Some(forwarder) = &inner.apis.forwarder
+                && let Ok(route) = &routed
+                && let Some(response) = forwarding::try_forward(forwarder, route, &mut request)
+            {
+                return response;
+            }
 
-                let large_part = match &routed {
-                    Ok(route) if large_requests::may_be_large(request.body()) => parsed_part(route),
-                    Ok(_) | Err(_) => None,
-                };
-                match large_part {
-                    Some(parsed) => {
-                        Either::Left(inner.dispatch_large(parsed, routed, client, request))
-                    }
-                    None => Either::Right(inner.dispatch(routed, client, request)),
-                }
-            });
-        Box::pin(response)
+            let large_part = match &routed {
+                Ok(route) if large_requests::may_be_large(request.body()) => parsed_part(route),
+                Ok(_) | Err(_) => None,
+            };
+            match large_part {
+                Some(parsed) => inner.dispatch_large(parsed, routed, client, request),
+                None => inner.dispatch(routed, client, request),
+            }
+        };
+        inner.middleware.serve(request, client, dispatch)
     }
 
     fn for_client(&self, client: SocketAddr) -> Self {
@@ -238,7 +233,7 @@ impl HttpApiInner {
         routed: Result<ApiRoute, RouteError>,
         client: IpAddr,
         request: Request<Body>,
-    ) -> BoxFuture<'_, Response<Body>> {
+    ) -> HandlerFuture<'_> {
         let api = self.clone();
         Box::pin(large_requests::handle(
             &self.node.handler_context,
@@ -250,52 +245,50 @@ impl HttpApiInner {
 
     /// Calls the handler of a route.
     ///
-    /// All handlers are boxed, because this future is copied for each request and is as large as
-    /// its largest handler.
-    async fn dispatch(
+    /// This is not an `async fn`, because each layer of those copies the request twice.
+    fn dispatch(
         &self,
         routed: Result<ApiRoute, RouteError>,
         client: IpAddr,
         request: Request<Body>,
-    ) -> Response<Body> {
+    ) -> HandlerFuture<'_> {
         let node = &self.node;
-        match routed {
-            Ok(ApiRoute::Block(route)) => self.apis.serve_http(route, request).await,
-            Ok(ApiRoute::Invoke) => Box::pin(self.invoker.handle(request)).await,
-            Ok(ApiRoute::Metadata) => self.metadata(),
+        let response = match routed {
+            Ok(ApiRoute::Block(route)) => return self.apis.serve_http(route, request),
+            Ok(ApiRoute::Invoke) => return Box::pin(self.invoker.handle(request)),
             Ok(ApiRoute::MetadataKey { key }) => {
-                Box::pin(metadata::put(
+                return Box::pin(metadata::put(
                     &node.extended_metadata,
                     key,
                     request.into_body(),
                     node.config.http.max_body,
-                ))
-                .await
+                ));
             }
-            Ok(ApiRoute::Healthz) => self.healthz(request.uri().query()),
-            Ok(ApiRoute::HealthzOutbound) => health::outbound(self.phase()),
-            Ok(ApiRoute::Unsupported(part)) => part.to_error().into_response(),
-            Ok(ApiRoute::Shutdown) => shutdown(node, request.headers()),
             Ok(ApiRoute::Admin(path)) => {
-                Box::pin(admin::handle(node, &self.apis, path, request)).await
+                return Box::pin(admin::handle(node, &self.apis, path, request));
             }
             Ok(ApiRoute::Registry) => {
-                Box::pin(registry::handle(
+                return Box::pin(registry::handle(
                     &node.blocks.registry,
                     RegistryAudience::OwnApp,
                     None,
                     client,
                     request,
-                ))
-                .await
+                ));
             }
             Ok(ApiRoute::Ingress(subject)) => match node.ingress.get() {
-                Some(ingress) => Box::pin(ingress.manage(subject, request)).await,
+                Some(ingress) => return Box::pin(ingress.manage(subject, request)),
                 None => not_found(),
             },
+            Ok(ApiRoute::Metadata) => self.metadata(),
+            Ok(ApiRoute::Healthz) => self.healthz(request.uri().query()),
+            Ok(ApiRoute::HealthzOutbound) => health::outbound(self.phase()),
+            Ok(ApiRoute::Unsupported(part)) => part.to_error().into_response(),
+            Ok(ApiRoute::Shutdown) => shutdown(node, request.headers()),
             Ok(ApiRoute::NotFound) => not_found(),
             Err(error) => text(StatusCode::BAD_REQUEST, error.to_string()),
-        }
+        };
+        Box::pin(std::future::ready(response))
     }
 
     fn phase(&self) -> NodePhase {

@@ -31,13 +31,14 @@ use callboard_config::{AppConfig, HealthCheck};
 use callboard_http::body::Body;
 use callboard_http::client::http1::{ALWAYS_OPEN, SendError, WriteGate};
 use callboard_http::client::net::DialError;
+use callboard_http::rare_headers::RareHeaders;
 use callboard_http::server::{OpenCounter, OpenGuard};
 use callboard_http::{internal_headers, tunnel};
 use callboard_resources::middleware::{PipelineRun, run_pipeline};
 use callboard_resources::{LiveResources, ResourcePart};
 use callboard_telemetry::stats::CallStats;
 use callboard_util::Instant;
-use futures_util::{FutureExt, TryFutureExt};
+use futures_util::TryFutureExt;
 use http::header::{HOST, HeaderName, HeaderValue};
 use http::{HeaderMap, Request, Response};
 use parking_lot::Mutex;
@@ -253,6 +254,12 @@ impl AppChannel {
             .then(|| resources.app_pipeline.begin(request.uri_mut(), None))
     }
 
+    fn has_pipeline(&self) -> bool {
+        let resources = self.resources.as_ref();
+        resources
+            .is_some_and(|resources| resources.current_with(ResourcePart::AppPipeline).is_some())
+    }
+
     /// Sends a request if `gate` allows it, and reads the whole response. The request's URI needs
     /// only path and query. Adds the app token, and waits for a slot of `--app-max-concurrency`.
     ///
@@ -274,10 +281,10 @@ impl AppChannel {
                 let transport = inner.transport_if_healthy()?;
                 let call = |request| self.call_over_http(transport, request, gate);
 
-                let pipeline = if call::is_firing(&request) {
-                    None
-                } else {
+                let pipeline = if self.has_pipeline() && !call::is_firing(&request) {
                     self.pipeline(&mut request)
+                } else {
+                    None
                 };
                 match pipeline {
                     None => call(request).await,
@@ -644,7 +651,7 @@ impl AppChannelInner {
 
         let share = match &self.shares {
             None => None,
-            Some(shares) => Some(Box::pin(shares.permit(share_name)).await?),
+            Some(shares) => Some(shares.permit(share_name).await?),
         };
         let permit = match &self.slots {
             None => None,
@@ -683,29 +690,38 @@ impl AppChannelInner {
 
     /// Sends a request over HTTP, and counts it. Checks neither health nor concurrency, so the
     /// supervisor can use it for its own requests.
-    fn send<'a>(
-        &'a self,
-        transport: &'a AppTransport,
-        request: Request<Body>,
-        gate: WriteGate<'a>,
-    ) -> impl Future<Output = Result<Response<AppResponse>, Error>> {
+    async fn send(
+        &self,
+        transport: &AppTransport,
+        mut request: Request<Body>,
+        gate: WriteGate<'_>,
+    ) -> Result<Response<AppResponse>, Error> {
         let mut sent = SentRequest::new(&self.metrics, &request);
-        self.exchange(transport, request, gate)
-            .inspect(move |response| sent.set_result(response))
+        self.prepare_request(request.headers_mut());
+
+        let response = self.record_outcome(transport.send(request, gate).await);
+        sent.set_result(&response);
+        response
     }
 
     /// Sends a request like [`send`](Self::send), over any protocol. The caller counts the request.
-    fn exchange<'a>(
-        &'a self,
-        transport: &'a AppTransport,
+    async fn exchange(
+        &self,
+        transport: &AppTransport,
         mut request: Request<Body>,
-        gate: WriteGate<'a>,
-    ) -> impl Future<Output = Result<Response<AppResponse>, Error>> {
-        self.set_host_and_token(request.headers_mut());
+        gate: WriteGate<'_>,
+    ) -> Result<Response<AppResponse>, Error> {
+        self.prepare_request(request.headers_mut());
+        self.record_outcome(transport.send(request, gate).await)
+    }
+
+    fn prepare_request(&self, headers: &mut HeaderMap) {
+        self.set_host_and_token(headers);
         self.record_request();
-        transport
-            .send(request, gate)
-            .inspect_ok(|_response| self.record_response())
+    }
+
+    fn record_outcome<T>(&self, sent: Result<T, SendError>) -> Result<T, Error> {
+        sent.inspect(|_response| self.record_response())
             .map_err(|error| self.handle_send_error(error))
     }
 
@@ -735,7 +751,7 @@ impl AppChannelInner {
                 headers.insert(API_TOKEN, token.clone());
             }
             None => {
-                headers.remove(API_TOKEN);
+                headers.remove_rare(&API_TOKEN);
             }
         }
     }

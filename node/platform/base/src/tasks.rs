@@ -91,17 +91,17 @@ impl Tasks {
         }
     }
 
-    /// Runs `future` to completion, even if the caller is cancelled.
+    /// Runs `work` to completion, even if the caller is cancelled.
     ///
     /// While the caller waits, the work runs in the caller's task, which saves a task switch. If
     /// the caller drops it, the work moves to a task of its own.
-    pub fn run_to_completion<F>(&self, name: &'static str, future: F) -> RunToCompletion<F::Output>
-    where
-        F: Future + Send + 'static,
-        F::Output: Send,
-    {
+    pub fn run_to_completion<T: Send>(
+        &self,
+        name: &'static str,
+        work: Pin<Box<dyn Future<Output = T> + Send>>,
+    ) -> RunToCompletion<T> {
         RunToCompletion {
-            work: Some(Box::pin(future)),
+            work: Some(work),
             name,
             tasks: self.clone(),
             cancel_on_stop: false,
@@ -168,6 +168,16 @@ impl Tasks {
         self.0.tracker.close();
         self.0.tracker.wait().await;
     }
+}
+
+/// Boxes the future that `make` returns, without copying it. For large futures that each call makes.
+///
+/// `Box::pin(make())` builds the future on the stack, and then copies all of it, although most of a
+/// new future is uninitialised. If the allocation comes first, the compiler builds it in the box.
+#[inline(always)]
+pub fn pin_in_place<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
+    let place = Box::new_uninit();
+    Box::into_pin(Box::write(place, make()))
 }
 
 /// Work that outlives its caller; see [`Tasks::run_to_completion`].

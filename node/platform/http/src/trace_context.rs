@@ -20,6 +20,8 @@
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue, MaxSizeReached};
 
+use crate::rare_headers::RareHeaders;
+
 /// Names the trace and the caller's span: `00-<trace>-<span>-<flags>`.
 pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// Data of tracing systems. The node does not read it.
@@ -87,54 +89,42 @@ impl SpanContext {
         }
     }
 
+    /// Returns the span of a turn whose request has the span `current`. It has a mark of its own:
+    /// `taken` is a span whose mark is already in use. A request without a trace gets one that is
+    /// not recorded.
+    pub fn for_turn(current: Option<Self>, taken: Option<Self>, random: impl Fn() -> u64) -> Self {
+        match current {
+            Some(recorded) if taken.is_none_or(|taken| taken.mark() != recorded.mark()) => recorded,
+            Some(parent) => parent.child_for_turn(random()),
+            None => Self {
+                trace: ((u128::from(random()) << 64) | u128::from(random())).max(1),
+                span: random() | 1,
+                is_sampled: false,
+            },
+        }
+    }
+
     /// Formats this span as a `traceparent` header.
     ///
     /// This runs for every call, so it avoids `std::fmt`.
     pub fn to_header(self) -> HeaderValue {
         let mut text = *b"00-00000000000000000000000000000000-0000000000000000-00";
-        let upper = (self.trace >> 64) as u64;
-        let lower = self.trace as u64;
-        let fields = [
-            (3..19, upper),
-            (19..35, lower),
-            (36..52, self.span),
-            (53..55, self.is_sampled.into()),
-        ];
-
-        for (digits, number) in fields {
-            for (position, digit) in text[digits].iter_mut().rev().enumerate() {
-                *digit = HEX_DIGITS[(number >> (4 * position)) as usize & 15];
-            }
-        }
+        write_hex(&mut text[3..35], &self.trace.to_be_bytes());
+        write_hex(&mut text[36..52], &self.span.to_be_bytes());
+        write_hex(&mut text[53..], &[self.is_sampled.into()]);
         HeaderValue::from_bytes(&text).unwrap_or_else(|_| HeaderValue::from_static(""))
     }
 }
 
-/// Makes sure that the request of a turn has a span with a mark of its own, and returns that span.
-/// `taken` is a span whose mark is already in use. A request without a trace gets one that is not
-/// recorded.
+/// Gives the request of a turn the span that [`SpanContext::for_turn`] chooses, and returns it.
 pub fn mark_turn(
     headers: &mut HeaderMap,
     taken: Option<SpanContext>,
     random: impl Fn() -> u64,
 ) -> SpanContext {
-    let context = match SpanContext::from_headers(headers) {
-        Some(recorded) if taken.is_none_or(|taken| taken.mark() != recorded.mark()) => {
-            return recorded;
-        }
-        Some(parent) => parent.child_for_turn(random()),
-        None => {
-            let trace = ((u128::from(random()) << 64) | u128::from(random())).max(1);
-            SpanContext {
-                trace,
-                span: random() | 1,
-                is_sampled: false,
-            }
-        }
-    };
-
-    headers.insert(TRACEPARENT, context.to_header());
-    context
+    let span = SpanContext::for_turn(SpanContext::from_headers(headers), taken, random);
+    headers.insert(TRACEPARENT, span.to_header());
+    span
 }
 
 /// The trace context of a request. It goes to the app and, unless the app's response has its own,
@@ -185,7 +175,7 @@ pub fn accept(
     if headers.len() > RESERVED_HEADERS {
         headers.try_reserve(RESERVED_HEADERS)?;
     }
-    let baggage = match headers.get(&BAGGAGE) {
+    let baggage = match headers.get_rare(&BAGGAGE) {
         Some(value) => {
             check_baggage(value.as_bytes())?;
             Some(value.clone())
@@ -204,7 +194,7 @@ pub fn accept(
         },
     };
     let tracestate = if parent.is_some() {
-        headers.get(&TRACESTATE).cloned()
+        headers.get_rare(&TRACESTATE).cloned()
     } else {
         None
     };
@@ -216,7 +206,7 @@ pub fn accept(
             headers.insert(TRACESTATE, state.clone());
         }
         None => {
-            headers.remove(&TRACESTATE);
+            headers.remove_rare(&TRACESTATE);
         }
     }
     // If there are several headers, keep only the first.
@@ -236,7 +226,7 @@ pub fn accept(
 impl TraceContext {
     /// Adds the trace headers to a response. Headers that the app has set are kept.
     pub fn add_to_response(self, headers: &mut HeaderMap) {
-        if !headers.contains_key(&TRACEPARENT) {
+        if !headers.has_rare(&TRACEPARENT) {
             headers.insert(TRACEPARENT, self.traceparent);
             if let Some(state) = self.tracestate {
                 headers.entry(TRACESTATE).or_insert(state);
@@ -269,6 +259,24 @@ fn parse_traceparent(value: &[u8]) -> Option<SpanContext> {
         span,
         is_sampled,
     })
+}
+
+/// Writes two lowercase hexadecimal digits for each byte.
+#[inline(always)]
+fn write_hex(digits: &mut [u8], bytes: &[u8]) {
+    static PAIRS: [[u8; 2]; 256] = {
+        let mut pairs = [[0; 2]; 256];
+        let mut byte = 0;
+        while byte < pairs.len() {
+            pairs[byte] = [HEX_DIGITS[byte >> 4], HEX_DIGITS[byte & 15]];
+            byte += 1;
+        }
+        pairs
+    };
+
+    for (pair, byte) in digits.chunks_exact_mut(2).zip(bytes) {
+        pair.copy_from_slice(&PAIRS[usize::from(*byte)]);
+    }
 }
 
 /// Parses up to 16 lowercase hexadecimal digits.

@@ -20,6 +20,7 @@ pub(crate) mod operations;
 mod route;
 
 use ::http::Request;
+use callboard_base::tasks::pin_in_place;
 use callboard_handler::{DaprApi, HandlerFuture, UnaryCall};
 use callboard_http::body::Body;
 use callboard_http::error::ApiError;
@@ -36,14 +37,14 @@ impl DaprApi for ActorApi {
     type Method = ActorRpc;
 
     fn serve_http(&self, route: ActorRoute, request: Request<Body>) -> HandlerFuture<'_> {
-        Box::pin(async move {
+        pin_in_place(|| async move {
             let result = http::handle(self, route, request).await;
             result.unwrap_or_else(ApiError::into_response)
         })
     }
 
     fn serve_grpc<'a>(&'a self, method: ActorRpc, call: UnaryCall<'a>) -> HandlerFuture<'a> {
-        Box::pin(grpc::handle(self, method, call))
+        pin_in_place(|| grpc::handle(self, method, call))
     }
 
     fn serve_stream(&self, _method: ActorRpc, messages: Body) -> HandlerFuture<'_> {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use callboard_actors_core::fence::{WriteResponse, WriteToken};
 use callboard_actors_core::handlers::{TurnContext, WriteOrigin, WriteTarget};
 use callboard_base::problems::Problem;
-use callboard_base::tasks::Tasks;
+use callboard_base::tasks::{Tasks, pin_in_place};
 use callboard_http::trace_context::SpanContext;
 use callboard_machine::partition::ActorOp;
 use callboard_types::{ActorKey, Timestamp};
@@ -288,7 +288,7 @@ impl AppWrites {
         let host = self.host.clone();
         let actor = actor.clone();
 
-        self.tasks.run_to_completion("write", async move {
+        let write = pin_in_place(|| async move {
             let _write_guard = write_guard;
             let mut request = ActorRequest::Commit {
                 author: Some(author),
@@ -326,7 +326,8 @@ impl AppWrites {
                 };
                 *sent = Some(author);
             }
-        })
+        });
+        self.tasks.run_to_completion("write", write)
     }
 
     /// Waits for the actor's earlier writes, then returns its activation in this node's app, if it

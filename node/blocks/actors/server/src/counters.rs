@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use callboard_actors_core::mailbox::TurnRefusal;
 use callboard_telemetry::metrics::{Metrics, seconds_histogram};
-use http::Response;
 use prometheus::{HistogramVec, IntCounter, IntCounterVec, Opts};
 
+use crate::protocol::BoxedResponse;
 use crate::protocol::owner_error::Error as OwnerError;
 
 /// Counts the requests of this node. Only `received` counts requests of other nodes.
@@ -230,11 +230,11 @@ impl HostCounters {
         counter.with_label_values(&[actor_type]).inc();
     }
 
-    pub(super) fn record_firing<B, E>(
+    pub(super) fn record_firing<E>(
         &self,
         callback: Callback,
         actor_type: &str,
-        response: &Result<Response<B>, E>,
+        response: &Result<BoxedResponse, E>,
     ) {
         let counter = match callback {
             Callback::Reminder => &self.reminders,

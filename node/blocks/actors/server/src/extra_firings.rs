@@ -12,13 +12,12 @@ use callboard_actors_core::missed::FiringStep;
 use callboard_app::jobs;
 use callboard_dapr::reminder::job;
 use callboard_types::ActorKey;
-use http::Response;
 
 use crate::error::Error;
 use crate::owner::host_client::HostClient;
 use crate::owner::reminder_firing::{job_error, job_headers, reminder_callback};
-use crate::protocol::ActorTurn;
 use crate::protocol::owner_error::Error as OwnerError;
+use crate::protocol::{ActorTurn, BoxedResponse};
 use crate::router::ActorRouter;
 
 /// One firing that an operator requests.
@@ -40,7 +39,7 @@ impl ExtraFiring {
         self,
         router: &ActorRouter,
         hosts: &HostClient,
-    ) -> Result<Response<Bytes>, Error> {
+    ) -> Result<BoxedResponse, Error> {
         let Self {
             actor,
             name,

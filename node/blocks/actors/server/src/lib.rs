@@ -217,7 +217,7 @@ pub use gather::GatheredRows;
 pub use owner_cache::OwnerCache;
 pub use ownership_proof::OwnershipProof;
 pub use partition_owners::PartitionOwners;
-pub use protocol::{ActorTurn, EventMark};
+pub use protocol::{ActorTurn, BoxedResponse, EventMark};
 pub use router::ActorRouter;
 pub use runtime::Actors;
 pub use starting::{ActorSetup, StartingActors};

@@ -237,11 +237,14 @@ pub(crate) struct HostLeaseEnd {
     pub at: Instant,
 }
 
+/// The app's response to a turn. It is boxed, because two dozen functions pass it on.
+pub type BoxedResponse = Box<Response<Bytes>>;
+
 /// An owner's response to an [`ActorRequest`].
 #[derive(Debug)]
 pub enum ActorResponse {
     /// The app's response to a turn, with any status.
-    Response(Response<Bytes>),
+    Response(BoxedResponse),
     /// The write or the deletion is on disk.
     Done,
     /// The value, or `None` if the key has no value, or its value has expired.
@@ -276,7 +279,7 @@ macro_rules! typed_responses {
 }
 
 typed_responses! {
-    Response<Bytes>: ActorResponse::Response(response) => response,
+    BoxedResponse: ActorResponse::Response(response) => response,
     (): ActorResponse::Done => (),
     Option<StateValue>: ActorResponse::State(value) => value,
     Option<StoredReminder>: ActorResponse::Reminder(reminder) => reminder,

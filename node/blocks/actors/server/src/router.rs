@@ -14,7 +14,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use callboard_actors_core::mailbox::TurnRefusal;
 use callboard_actors_core::router::{RetryDecision, RouteLimits, RoutedCall};
 use callboard_app::caller::body_origin;
@@ -30,7 +29,6 @@ use callboard_proto::calls as wire;
 use callboard_types::{ActorKey, ClusterId, Epoch, HashRange, NodeId, PartitionId, PartitionMap};
 use callboard_util::Instant;
 use futures_util::future::join_all;
-use http::Response;
 use prost::Message;
 
 use self::attempts::{after_cut, after_lost_response, classify_failure};
@@ -44,7 +42,8 @@ use crate::partition_owners::PartitionOwners;
 use crate::protocol::gateway_rights::{GatewayRights, check_command_size};
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::protocol::{
-    ActorRequest, ActorResponse, ActorTurn, MAX_WAIT, TURN_WAIT, convert, failure, is_colocated,
+    ActorRequest, ActorResponse, ActorTurn, BoxedResponse, MAX_WAIT, TURN_WAIT, convert, failure,
+    is_colocated,
 };
 use crate::stop_flags::StopFlags;
 
@@ -96,7 +95,7 @@ impl ActorRouter {
     ///
     /// [`Error::NoHost`] if no app hosts the type in time, [`Error::Closed`] if this node stops.
     /// [`Error::Owner`] if the call gets no turn, or the app does not respond.
-    pub async fn turn(&self, turn: &Arc<ActorTurn>) -> Result<Response<Bytes>, Error> {
+    pub async fn turn(&self, turn: &Arc<ActorTurn>) -> Result<BoxedResponse, Error> {
         let request = ActorRequest::Turn(turn.clone());
         if self.catalog.type_config(&turn.actor).is_none() {
             self.check_not_closed(&turn.actor, &request)?;

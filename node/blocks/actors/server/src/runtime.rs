@@ -34,7 +34,6 @@ use callboard_raft::{ActorRow, DueCursor, StateRow};
 use callboard_telemetry::metrics::Metrics;
 use callboard_types::{ActorKey, HashRange, NodeId, Timestamp};
 use callboard_util::Instant;
-use http::Response;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -60,7 +59,9 @@ use crate::protocol::handover::TypeKey;
 use crate::protocol::load::{BatchOutcome, LoadedActor, PartitionLoad};
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::protocol::scan::{ActorFilter, PartitionScan, ReminderRow, RowList, ScanPosition};
-use crate::protocol::{ActorRequest, ImportedRows, LoadTerms, ServiceRequest, TURN_WAIT};
+use crate::protocol::{
+    ActorRequest, BoxedResponse, ImportedRows, LoadTerms, ServiceRequest, TURN_WAIT,
+};
 use crate::router::ActorRouter;
 use crate::shared_types::SharedTypeWatcher;
 use crate::stop_flags::StopFlags;
@@ -882,7 +883,7 @@ impl Actors {
     /// # Errors
     ///
     /// As for [`ActorRouter::turn`].
-    pub async fn fire(&self, firing: ExtraFiring) -> Result<Response<Bytes>, Error> {
+    pub async fn fire(&self, firing: ExtraFiring) -> Result<BoxedResponse, Error> {
         firing.run(&self.inner.router, &self.inner.hosts).await
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_actors::owner::{Error as OwnerError, is_success};
-use callboard_actors::{ActorTurn, Actors, Error, EventMark};
+use callboard_actors::{ActorTurn, Actors, BoxedResponse, Error, EventMark};
 use callboard_app::call::AppCall;
 use callboard_app::path;
 use callboard_dapr::pubsub::subscription::ActorTarget;
@@ -19,7 +19,7 @@ use callboard_http::trace_context::{SpanContext, mark_turn};
 use callboard_telemetry::traces::span;
 use callboard_types::ErrorClass;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Response};
+use http::{HeaderMap, HeaderValue};
 
 /// How many bytes of the app's response are quoted in the reason of a failure.
 const MAX_QUOTED_BYTES: usize = 256;
@@ -90,7 +90,7 @@ fn detach_from_publisher(headers: &mut HeaderMap) {
     }
 }
 
-fn classify_response(response: Result<Response<Bytes>, Error>, has_mark: bool) -> ActorTurnOutcome {
+fn classify_response(response: Result<BoxedResponse, Error>, has_mark: bool) -> ActorTurnOutcome {
     match response {
         Ok(response) if is_success(&response) => ActorTurnOutcome::Done,
         Ok(response) => {
@@ -126,13 +126,11 @@ mod tests {
     #[test]
     fn only_a_success_of_the_actor_acknowledges_and_only_a_turn_that_may_have_run_is_an_attempt() {
         let answer = |status: u16, header: &str| {
-            let response = Response::builder().status(status).header(header, "1");
-            classify_response(
-                Ok(response
-                    .body(Bytes::from_static(b"no fish"))
-                    .expect("a response")),
-                true,
-            )
+            let head = http::Response::builder().status(status).header(header, "1");
+            let response = head
+                .body(Bytes::from_static(b"no fish"))
+                .expect("a response");
+            classify_response(Ok(Box::new(response)), true)
         };
         let failed = |status: u16| {
             ActorTurnOutcome::Failed(format!(

@@ -796,7 +796,7 @@ impl Subscriber {
         };
         self.0
             .tasks
-            .run_to_completion("delivery", work)
+            .run_to_completion("delivery", Box::pin(work))
             .until_stop()
             .await;
     }

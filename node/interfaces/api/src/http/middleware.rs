@@ -14,14 +14,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use callboard_base::clock;
 use callboard_base::held::{BodyOrigin, HeldMemory};
+use callboard_base::tasks::pin_in_place;
 use callboard_cluster_core::OperatorRole;
 use callboard_config::Config;
-use callboard_handler::RequestClass;
 use callboard_handler::path::RouteError;
+use callboard_handler::{HandlerFuture, RequestClass};
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, text};
 use callboard_http::observed::ReadFrame;
-use callboard_http::server::{ConnectionTransport, OpenGuard, ServedResponse};
+use callboard_http::server::{ConnectionTransport, OpenGuard, ResponseFuture, ServedResponse};
 use callboard_http::sites::{CrossSiteLinks, SiteRules};
 use callboard_http::trace_context;
 use callboard_http::trace_context::TraceContext;
@@ -81,24 +82,27 @@ impl ApiMiddleware {
     }
 
     /// Serves one request. Calls `dispatch` if no earlier step refuses it.
-    pub async fn serve<F>(
+    pub fn serve<'a>(
         &self,
         request: Request<Incoming>,
         client: IpAddr,
-        dispatch: impl FnOnce(Result<ApiRoute, RouteError>, Request<Body>) -> F,
-    ) -> Response<ServedResponse>
-    where
-        F: Future<Output = Response<Body>>,
-    {
+        dispatch: impl FnOnce(Result<ApiRoute, RouteError>, Request<Body>) -> HandlerFuture<'a>
+        + Send
+        + 'a,
+    ) -> ResponseFuture<'a> {
         let (exchange, checked) = self.check_request(request, client);
-        let response = match checked {
-            Ok((routed, request, None)) => dispatch(routed, request).await,
+        let response: HandlerFuture<'a> = match checked {
+            Ok((routed, request, None)) => dispatch(routed, request),
             Ok((routed, request, pipeline_run)) => {
-                Box::pin(pipeline::finish(pipeline_run, routed, request, dispatch)).await
+                Box::pin(pipeline::finish(pipeline_run, routed, request, dispatch))
             }
-            Err(refusal) => *refusal,
+            Err(refusal) => Box::pin(std::future::ready(*refusal)),
         };
-        exchange.finish(response)
+
+        pin_in_place(|| async move {
+            let response = response.await;
+            exchange.finish(response)
+        })
     }
 
     /// Runs the steps before the handler, none of which waits. The error is the response of the

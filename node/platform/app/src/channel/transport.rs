@@ -10,7 +10,6 @@ use callboard_http::body::Body;
 use callboard_http::client::http1::{SendError, WriteGate};
 use callboard_http::client::net::{ServerAddress, TlsTarget};
 use callboard_http::client::{http1, http2, tls};
-use futures_util::{FutureExt, TryFutureExt};
 use http::{Request, Response};
 use tokio_rustls::rustls::pki_types::ServerName;
 
@@ -100,23 +99,20 @@ impl AppTransport {
         }
     }
 
-    pub fn send<'a>(
-        &'a self,
+    pub async fn send(
+        &self,
         request: Request<Body>,
-        gate: WriteGate<'a>,
-    ) -> impl Future<Output = Result<Response<AppResponse>, SendError>> {
-        match self {
-            AppTransport::Http1(pool) => pool
-                .send(request, gate)
-                .map_ok(|response| response.map(AppResponse::Http1))
-                .left_future(),
+        gate: WriteGate<'_>,
+    ) -> Result<Response<AppResponse>, SendError> {
+        Ok(match self {
+            AppTransport::Http1(pool) => pool.send(request, gate).await?.map(AppResponse::Http1),
             // Boxed, so that the future of a call over HTTP/1 stays small.
             AppTransport::Http2(pool) | AppTransport::Grpc(pool) => {
                 Box::pin(pool.send(request, gate))
-                    .map_ok(|response| response.map(AppResponse::Http2))
-                    .right_future()
+                    .await?
+                    .map(AppResponse::Http2)
             }
-        }
+        })
     }
 
     /// Closes connections that have been idle for too long.

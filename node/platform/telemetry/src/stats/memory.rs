@@ -154,7 +154,7 @@ impl CallStats {
         self.running_steps(trace).load(Ordering::Relaxed) > 0
     }
 
-    pub(super) fn add_step(&self, step: CallStep) {
+    pub(super) fn add_step(&self, step: &CallStep) {
         self.step_log(step.context.trace)
             .add(step, |trace| self.is_running(trace));
     }

@@ -184,13 +184,13 @@ impl StepLog {
     /// Records a finished step.
     ///
     /// `is_running` says whether this node has a step of a trace that has not ended.
-    pub fn add(&mut self, step: CallStep, is_running: impl Fn(u128) -> bool) {
+    pub fn add(&mut self, step: &CallStep, is_running: impl Fn(u128) -> bool) {
         if let Some(kept) = self
             .kept
             .iter_mut()
             .find(|kept| kept.notice.trace == step.context.trace)
         {
-            kept.add(step);
+            kept.add(step.clone());
             return;
         }
 
@@ -203,7 +203,7 @@ impl StepLog {
             }
             self.lasting.push_back(oldest);
         }
-        self.recent.push_back(step);
+        self.recent.push_back(step.clone());
     }
 
     /// Starts keeping a trace, or returns it if it is already kept.
@@ -324,11 +324,11 @@ mod tests {
     #[test]
     fn the_early_steps_of_a_slow_call_outlast_the_steps_of_many_others() {
         let mut log = StepLog::default();
-        (1..10_000).for_each(|trace| log.add(step(trace, 1), |trace| trace == 1));
+        (1..10_000).for_each(|trace| log.add(&step(trace, 1), |trace| trace == 1));
         assert!(log.steps(2).0.is_empty());
         assert!(keep(&mut log, 1, 7, 0));
-        log.add(step(1, 2), |_| false);
-        (10_000..20_000).for_each(|trace| log.add(step(trace, 1), |_| true));
+        log.add(&step(1, 2), |_| false);
+        (10_000..20_000).for_each(|trace| log.add(&step(trace, 1), |_| true));
         assert_eq!(log.steps(1).0.len(), 2);
         assert_eq!(
             (log.recent.len(), log.lasting.len()),
@@ -340,7 +340,7 @@ mod tests {
     fn a_trace_with_too_many_steps_keeps_the_longest() {
         let mut log = StepLog::default();
         keep(&mut log, 1, 7, 0);
-        (0..1_000).for_each(|millis| log.add(step(1, millis), |_| false));
+        (0..1_000).for_each(|millis| log.add(&step(1, millis), |_| false));
         let (steps, is_truncated) = log.steps(1);
         assert_eq!((steps.len(), is_truncated), (MAX_STEPS_PER_TRACE, true));
         assert!(

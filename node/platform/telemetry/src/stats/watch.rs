@@ -5,6 +5,7 @@
 
 mod names;
 
+use std::borrow::Borrow;
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -34,8 +35,10 @@ const MAX_ERROR_BYTES: usize = 400;
 /// # Errors
 ///
 /// The error of the request.
-pub fn response_status<B, E>(response: &Result<Response<B>, E>) -> Result<StatusCode, &E> {
-    response.as_ref().map(Response::status)
+pub fn response_status<B, E>(
+    response: &Result<impl Borrow<Response<B>>, E>,
+) -> Result<StatusCode, &E> {
+    response.as_ref().map(|response| response.borrow().status())
 }
 
 /// Methods that start timing a step.
@@ -52,18 +55,18 @@ impl CallStats {
         chain: Option<&str>,
         headers: &mut HeaderMap,
     ) -> CallWatch<'a> {
-        let context = context_from_headers(headers).unwrap_or_else(|| {
-            let context = fresh_context();
-            let header = SpanContext {
-                trace: context.trace,
-                span: context.span,
+        let span = SpanContext::from_headers(headers).unwrap_or_else(|| {
+            let StepContext { trace, span } = fresh_context();
+            let fresh = SpanContext {
+                trace,
+                span,
                 is_sampled: false,
-            }
-            .to_header();
+            };
             // If the header map is full, only this node has steps of the call.
-            let _ = headers.try_insert(TRACEPARENT, header);
-            context
+            let _ = headers.try_insert(TRACEPARENT, fresh.to_header());
+            fresh
         });
+        let context = context_from_span(span);
 
         let reentrant_turn = chain
             .map(hash_key)
@@ -97,6 +100,7 @@ impl CallStats {
                 method,
             }),
             step: self.begin(CallStepKind::Call, context, actor_step_name(actor, method)),
+            span: Some(span),
             cause,
             is_known: None,
         }
@@ -177,6 +181,7 @@ impl CallStats {
                 method: "",
             }),
             step: self.begin(CallStepKind::Invoke, context, app_step_name(callee, path)),
+            span: None,
             cause: self.guess_cause().map(|(_, turn)| CallCause {
                 turn,
                 is_guess: true,
@@ -318,7 +323,7 @@ impl StepWatch {
         self.step.duration = clock::monotonic().saturating_since(self.step.began);
         self.step.error = error.map(|error| truncate(&error.to_string(), MAX_ERROR_BYTES).into());
         self.has_ended = true;
-        self.stats.add_step(self.step.clone());
+        self.stats.add_step(&self.step);
     }
 
     /// Ends the step with the outcome of its request.
@@ -366,12 +371,18 @@ pub struct CallWatch<'a> {
     /// The series of the call, or `None` if it is not counted.
     name: Option<SeriesName<&'a str>>,
     step: StepWatch,
+    span: Option<SpanContext>,
     cause: Option<CallCause>,
     /// Checks whether the callee exists. Without a check, it is assumed to exist.
     is_known: Option<&'a (dyn Fn() -> bool + Sync)>,
 }
 
 impl<'a> CallWatch<'a> {
+    /// The span that the headers of an actor call name.
+    pub fn span(&self) -> Option<SpanContext> {
+        self.span
+    }
+
     /// Sets the check for whether the callee exists.
     ///
     /// Calls to unknown callees count under [`OTHER`], so that their names do not displace real
@@ -422,7 +433,7 @@ impl Drop for CallWatch<'_> {
                 turn: turn.span,
                 is_guess,
             });
-            stats.add_step(CallStep {
+            stats.add_step(&CallStep {
                 context: StepContext {
                     trace: turn.trace,
                     ..step.context

@@ -8,6 +8,7 @@
 //! The upper half of a span's id is its *mark*. Children inherit it, so it tells deadlock detection
 //! which turn waits for a call (see `callboard_http::trace_context`).
 
+use std::borrow::Borrow;
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::time::Duration;
@@ -211,9 +212,12 @@ impl Span {
     }
 
     /// Records the status or the error.
-    pub fn set_outcome<B, E: Display>(&mut self, outcome: &Result<http::Response<B>, E>) {
+    pub fn set_outcome<B, E: Display>(
+        &mut self,
+        outcome: &Result<impl Borrow<http::Response<B>>, E>,
+    ) {
         match outcome {
-            Ok(response) => self.set_status(response.status()),
+            Ok(response) => self.set_status(response.borrow().status()),
             Err(error) => self.set_error(error),
         }
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use callboard_app::CallShares;
 use callboard_handler::HandlerContext;
+use http::HeaderValue;
 
 use crate::Actors;
 
@@ -14,6 +15,9 @@ pub struct ActorApi {
     pub(crate) actors: Actors,
     /// Admits calls within the node's limit on concurrent calls.
     pub(super) calls: Arc<CallShares>,
+    /// The id and the namespace of this node's app as header values, if they are valid ones.
+    pub(super) app_id_header: Option<HeaderValue>,
+    pub(super) namespace_header: Option<HeaderValue>,
 }
 
 impl ActorApi {
@@ -21,6 +25,8 @@ impl ActorApi {
     /// calls count against one limit.
     pub fn new(node: HandlerContext, actors: Actors, calls: Arc<CallShares>) -> Self {
         Self {
+            app_id_header: HeaderValue::from_str(&node.config.app_id).ok(),
+            namespace_header: HeaderValue::from_str(&node.config.namespace).ok(),
             node,
             actors,
             calls,

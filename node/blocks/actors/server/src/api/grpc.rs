@@ -17,6 +17,7 @@ use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc::headers::timeout;
 use callboard_http::grpc::{Code as GrpcCode, pack_json};
+use callboard_http::rare_headers::RareHeaders;
 use callboard_http::trace_context::{BAGGAGE, RESERVED_HEADERS, TRACEPARENT, TRACESTATE};
 use callboard_machine::partition::{ActorOp, StoredReminder};
 use callboard_proto::dapr::common::JobFailurePolicy;
@@ -143,25 +144,34 @@ async fn invoke(
     })
 }
 
+/// The headers that the node adds to most calls: trace, content type and caller.
+const USUAL_HEADERS: usize = 5;
+
 /// Builds the headers of an actor call from the metadata of the gRPC call and of its message.
 fn actor_headers(
     metadata: &HeaderMap,
     message_metadata: HashMap<String, String>,
 ) -> Result<HeaderMap, ApiError> {
-    let mut headers = HeaderMap::try_with_capacity(message_metadata.len() + RESERVED_HEADERS)
+    // A map panics if it cannot grow, so a large one gets all the capacity that it may need.
+    let additional = if message_metadata.len() > RESERVED_HEADERS {
+        RESERVED_HEADERS
+    } else {
+        USUAL_HEADERS
+    };
+    let mut headers = HeaderMap::try_with_capacity(message_metadata.len() + additional)
         .map_err(|_| ApiError::new(ApiCode::BadRequest, "the request has too much metadata"))?;
 
     // The metadata of the gRPC call is not passed on to the actor, except for the trace and the
     // idempotency key.
-    for name in [TRACEPARENT, TRACESTATE, BAGGAGE] {
-        if let Some(value) = metadata.get(&name) {
+    let trace_headers = [TRACEPARENT, TRACESTATE, BAGGAGE];
+    for name in &trace_headers {
+        if let Some(value) = metadata.get_rare(name) {
             headers.insert(name, value.clone());
         }
     }
-    let trace_headers = headers.clone();
 
     let key_headers = idempotency::KEY_HEADERS;
-    for name in &key_headers {
+    for name in key_headers.iter().filter(|name| metadata.has_rare(name)) {
         for value in metadata.get_all(name) {
             headers
                 .try_append(name, value.clone())
@@ -179,7 +189,7 @@ fn actor_headers(
             return Err(idempotency::invalid_key());
         }
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value))
-            && !trace_headers.contains_key(&name)
+            && !(trace_headers.contains(&name) && metadata.contains_key(&name))
         {
             headers.append(name, value);
         }

@@ -4,6 +4,7 @@
 //! two instances of an actor, and refuses the turns and writes of stale ones. Running a turn is in
 //! `dispatch`.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
 use std::sync::Arc;
@@ -208,7 +209,7 @@ impl ActorHost {
         match self
             .inner
             .tasks
-            .run_to_completion("job", work)
+            .run_to_completion("job", Box::pin(work))
             .until_stop()
             .await
         {
@@ -406,9 +407,10 @@ pub(super) async fn classify_lost_connection(
 pub(super) fn report_failure<E>(
     callback: &str,
     of: &dyn Display,
-    response: &Result<Response<Bytes>, E>,
+    response: &Result<impl Borrow<Response<Bytes>>, E>,
 ) {
     let Ok(response) = response else { return };
+    let response = response.borrow();
     if !response.status().is_success()
         && let Some(left_out) = CALLBACK_FAILURE_LOG.record()
     {

@@ -17,6 +17,7 @@ use callboard_actors_core::handlers::TurnContext;
 use callboard_app::Error as AppError;
 use callboard_app::call::{AppCall, OCCURRENCE, REENTRANCY_ID};
 use callboard_base::clock;
+use callboard_base::tasks::pin_in_place;
 use callboard_http::internal_headers;
 use callboard_http::rare_headers::RareHeaders;
 use callboard_http::trace_context::SpanContext;
@@ -32,7 +33,7 @@ use super::handlers::{HandlerCommits, turn_context};
 use super::instances::HostedInstances;
 use crate::counters::Callback;
 use crate::protocol::host_error::Error;
-use crate::protocol::{CrowdedHost, StateWasRead, TURN_WAIT, TickRef};
+use crate::protocol::{BoxedResponse, CrowdedHost, StateWasRead, TURN_WAIT, TickRef};
 
 /// The number of actors that stay active even if memory is short.
 const MIN_RESIDENT_ACTORS: usize = 1_000;
@@ -53,6 +54,8 @@ pub(crate) struct TurnDispatch {
     /// The actor's state, which an owner on another node has sent along to save the app's reads a
     /// round trip.
     pub state: Option<Box<CarriedState>>,
+    /// The span that the headers of `call` name.
+    pub span: Option<SpanContext>,
     pub call: AppCall,
 }
 
@@ -70,7 +73,7 @@ impl ActorHost {
         actor: &ActorKey,
         mut turn: TurnDispatch,
         permitted: impl Fn() -> bool + Send + Sync + 'static,
-    ) -> Result<Response<Bytes>, Error> {
+    ) -> Result<BoxedResponse, Error> {
         self.check_gated(actor, &turn)?;
 
         // The ingress sets this header on calls that must not reach the methods that receive
@@ -125,10 +128,11 @@ impl ActorHost {
 
         let callback = turn_callback(turn.tick.as_ref(), &turn.call);
         let began = clock::monotonic();
+        let work = pin_in_place(|| in_flight.run(turn.call, turn.span, permitted));
         let response = self
             .inner
             .tasks
-            .run_to_completion("turn-in-app", in_flight.run(turn.call, permitted))
+            .run_to_completion("turn-in-app", work)
             .until_stop()
             .await;
 
@@ -303,10 +307,11 @@ impl InFlightTurn {
     async fn run(
         self,
         mut call: AppCall,
+        span: Option<SpanContext>,
         permitted: impl Fn() -> bool + Send + Sync,
-    ) -> Result<Response<Bytes>, Error> {
+    ) -> Result<BoxedResponse, Error> {
         let instances = &self.instances;
-        let record = DispatchRecord::begin(instances.app.stats(), &self.actor, &mut call);
+        let record = DispatchRecord::begin(instances.app.stats(), &self.actor, &mut call, span);
 
         // For a reminder, an app that has ended differs from an app that does not respond: only the
         // second uses up an attempt. The end of the app is noticed a moment after its connections
@@ -355,8 +360,9 @@ impl InFlightTurn {
         }
         record.end(&result);
         let has_shut_down = result.is_err() && instances.table().has_shut_down();
-        let result = result.map(|response| self.mark_read(response));
-        self.finish(RequestDelivery::from_result(&result));
+        let delivery = RequestDelivery::from_result(&result);
+        let result = result.map(|response| self.mark_read(Box::new(response)));
+        self.finish(delivery);
 
         let result = match (result, app_before) {
             (Err(AppError::Lost(_)), _) if has_shut_down => return Err(Error::Cut),
@@ -380,7 +386,7 @@ impl InFlightTurn {
     }
 
     /// Tells an owner on another node that the app has read the state.
-    fn mark_read(&self, mut response: Response<Bytes>) -> Response<Bytes> {
+    fn mark_read(&self, mut response: BoxedResponse) -> BoxedResponse {
         let has_read = |pass| self.instances.table().fence.has_read(&self.actor, pass);
         if self.has_remote_owner && self.pass.is_some_and(has_read) {
             response.extensions_mut().insert(StateWasRead);
@@ -435,14 +441,24 @@ struct DispatchRecord {
 }
 
 impl DispatchRecord {
-    /// Starts the record. If the trace is recorded, the headers of `call` then name the new span.
-    fn begin(stats: &CallStats, actor: &ActorKey, call: &mut AppCall) -> Self {
+    /// Starts the record. The headers of `call` name the span `parent`. If its trace is recorded,
+    /// they then name a new one.
+    fn begin(
+        stats: &CallStats,
+        actor: &ActorKey,
+        call: &mut AppCall,
+        parent: Option<SpanContext>,
+    ) -> Self {
         let path = call.uri.path();
         let name = || format!("CallActor/{}/{}", actor.actor_type, method_from_path(path));
         let mut span = Span::child(&mut call.headers, span::SpanKind::Server, name);
         span.set_attribute("url.path", path);
 
-        let sent = SpanContext::from_headers(&call.headers);
+        let sent = if span.is_recorded() {
+            SpanContext::from_headers(&call.headers)
+        } else {
+            parent
+        };
         let chain = call
             .headers
             .get_rare(&REENTRANCY_ID)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use callboard_actors_core::fence::{DeleteResponse, SessionId, TokenRenewal};
 use callboard_base::clock;
+use callboard_http::trace_context::SpanContext;
 use callboard_network::peer::{PeerFailure, PeerId};
 use callboard_proto::{Any, calls as wire};
 use callboard_types::{ClusterId, NodeId};
@@ -63,6 +64,7 @@ impl HostService {
             tick: message.tick.map(convert::decode_tick),
             is_gated: message.gated,
             state: message.state.map(convert::decode_carried).map(Box::new),
+            span: SpanContext::from_headers(&call.headers),
             call,
         };
 
@@ -74,7 +76,7 @@ impl HostService {
             Err(Error::Lapsed)
         };
         response
-            .map(convert::encode_response)
+            .map(|response| convert::encode_response(*response))
             .map_err(|error| failure::encode_host_error(&error).into())
     }
 

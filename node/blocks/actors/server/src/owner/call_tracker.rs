@@ -12,11 +12,9 @@ use std::time::Duration;
 use callboard_actors_core::deadlock::{LiveCall, LiveCallId};
 use callboard_actors_core::mailbox::{TurnId, TurnKind, TurnStart};
 use callboard_base::clock;
-use callboard_http::trace_context;
 use callboard_http::trace_context::SpanContext;
 use callboard_types::{ActorKey, NodeId, ReentrancyId, Timestamp};
 use callboard_util::Instant;
-use http::HeaderMap;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -525,29 +523,27 @@ impl TrackedCall {
         refused.await
     }
 
-    /// Records that the turn goes to its host. This gives it a span of its own in `headers`, by
-    /// which its calls are recognised.
+    /// Records that the turn goes to its host, and returns its own span, by which its calls are
+    /// recognised. `current` is the span that its request has.
     pub fn mark_dispatched(
         &self,
         turn: &ActorTurn,
         start: &TurnStart,
         host: NodeId,
-        headers: &mut HeaderMap,
-    ) {
+        current: Option<SpanContext>,
+    ) -> Option<SpanContext> {
         let now = clock::monotonic();
         let mut table = self.tracker.table.lock();
-        let Some(record) = table.by_key.get_mut(&self.key) else {
-            return;
-        };
+        let record = table.by_key.get_mut(&self.key)?;
 
         // A restarted call needs a new mark: the handler of its earlier dispatch may still run, and
         // its calls are not those of this turn.
-        let inherited_span = if matches!(record.stage, CallStage::Restarting) {
-            SpanContext::from_headers(headers)
+        let taken = if matches!(record.stage, CallStage::Restarting) {
+            current
         } else {
             turn.cause
         };
-        let span = trace_context::mark_turn(headers, inherited_span, rand::random);
+        let span = SpanContext::for_turn(current, taken, rand::random);
 
         let stage = CallStage::Running {
             id: Some(start.turn),
@@ -556,6 +552,7 @@ impl TrackedCall {
             chain: start.chain.clone(),
         };
         record.enter_stage(stage, now);
+        Some(span)
     }
 
     /// Records that a deactivation or an exclusive write has its turn.

@@ -16,7 +16,6 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use callboard_actors_core::carried_state::CarriedState;
 use callboard_actors_core::fence::{DeleteResponse, SealReport, TokenRenewal};
 use callboard_app::Error as AppError;
@@ -28,7 +27,7 @@ use callboard_network::peer::{FieldLimitedBodies, Kind};
 use callboard_proto::{Any, calls as wire};
 use callboard_raft::MetaHandle;
 use callboard_types::{ActorKey, ClusterId, FencingToken, NodeId};
-use http::{HeaderMap, Response};
+use http::HeaderMap;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
@@ -39,7 +38,7 @@ use crate::host::{ActorHost, OngoingTurns, TurnDispatch};
 use crate::protocol::handover::EpochSeal;
 pub use crate::protocol::handover::TypeKey;
 use crate::protocol::host_error::Error as HostError;
-use crate::protocol::{convert, failure, gateway_rights};
+use crate::protocol::{BoxedResponse, convert, failure, gateway_rights};
 
 /// How long to wait for a host that ends an activation: longer than it waits for the app's response
 /// to the `DELETE`.
@@ -187,7 +186,7 @@ impl HostClient {
         actor: &ActorKey,
         turn: TurnDispatch,
         rows: Option<DispatchRows>,
-    ) -> Result<Response<Bytes>, HostError> {
+    ) -> Result<BoxedResponse, HostError> {
         if !self.may_host(host, actor) {
             let reason = "the actor's host is not a sidecar of its namespace";
             return Err(HostError::App(AppError::NotSent(reason.to_owned())));
@@ -232,12 +231,13 @@ impl HostClient {
         name: &str,
         data: Any,
         headers: HeaderMap,
-    ) -> Result<Response<Bytes>, HostError> {
+    ) -> Result<BoxedResponse, HostError> {
         if self.catalog().is_local(host) {
             return self
                 .local()
                 .run_job(app_id, name, data, headers)
                 .await
+                .map(Box::new)
                 .map_err(HostError::App);
         }
 
@@ -455,7 +455,7 @@ async fn retry_within<F: Future<Output = bool>>(
 /// Decodes the result of a request to a host on another node.
 fn decode_host_result(
     result: Result<wire::AppResponse, LinkError>,
-) -> Result<Response<Bytes>, HostError> {
+) -> Result<BoxedResponse, HostError> {
     let lost = |text: String| HostError::App(AppError::Lost(text));
     match result {
         Ok(response) => convert::decode_response(response).map_err(|error| lost(error.to_string())),

@@ -24,7 +24,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use callboard_actors_core::due::{ReminderFiring, ReminderId};
 use callboard_actors_core::mailbox::RequestKind;
 use callboard_actors_core::missed::{FiringStep, MissedFirings, OverdueFiring};
@@ -37,7 +36,7 @@ use callboard_telemetry::stats::response_status;
 use callboard_telemetry::traces::span::Span;
 use callboard_types::ActorKey;
 use callboard_util::Instant;
-use http::{HeaderMap, Response};
+use http::HeaderMap;
 use tokio::sync::OwnedSemaphorePermit;
 
 use self::callback::{FiringResult, classify_response};
@@ -49,8 +48,8 @@ use super::scheduler::TurnScheduler;
 use super::services::{EpochServices, FiringOutcome, ServiceFiring};
 use super::turn::TurnRunner;
 use super::writes::{OwnerWrites, StateWrite};
-use crate::protocol::ActorTurn;
 use crate::protocol::owner_error::Error;
+use crate::protocol::{ActorTurn, BoxedResponse};
 
 /// The delay before a retry that uses up no attempt.
 const POSTPONE_DELAY: Duration = Duration::from_millis(500);
@@ -373,7 +372,7 @@ impl ReminderRunner {
         job: &StoredReminder,
         step: FiringStep,
         app_id: &str,
-    ) -> Result<Response<Bytes>, Error> {
+    ) -> Result<BoxedResponse, Error> {
         let hosts = &self.context.hosts;
         let host = hosts
             .catalog()

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
+use callboard_base::tasks::pin_in_place;
 use callboard_dapr::reminder::{ReminderPlan, StoredSchedule};
 use callboard_machine::partition::{ActorOp, CommandRejection, ReminderSpec};
 use callboard_types::{ActorKey, HashRange, NodeId, SHARDS_NAMESPACE, Timestamp};
@@ -74,7 +75,7 @@ impl OwnerRequests {
         actor: &'a ActorKey,
         request: &'a ActorRequest,
     ) -> BoxFuture<'a, Result<ActorResponse, Error>> {
-        Box::pin(self.check_and_run(actor, request))
+        pin_in_place(|| self.check_and_run(actor, request))
     }
 
     /// Checks a request, and runs it.

@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use callboard_actors_core::activation::EndReason;
 use callboard_actors_core::deadlock::LiveCallId;
 use callboard_actors_core::mailbox::{
@@ -26,7 +25,6 @@ use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_dapr::actor_config::ActorTypeConfig;
 use callboard_types::{Activation, ActorKey, FencingToken, NodeId, PartitionId};
 use futures_util::future::join_all;
-use http::Response;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 
@@ -40,7 +38,7 @@ use crate::cancel_set::CancelSet;
 use crate::host::OngoingTurns;
 use crate::protocol::host_error::Error as HostError;
 use crate::protocol::owner_error::Error;
-use crate::protocol::{ActorTurn, CrowdedHost};
+use crate::protocol::{ActorTurn, BoxedResponse, CrowdedHost};
 
 /// How many slots of the mailbox table are checked under one lock.
 pub(super) const SLOTS_PER_LOCK: usize = 512;
@@ -426,7 +424,7 @@ impl TurnScheduler {
     }
 
     /// Whether an idle activation must be evicted to free capacity for the one that has just begun.
-    pub(super) fn needs_eviction(&self, response: &Result<Response<Bytes>, HostError>) -> bool {
+    pub(super) fn needs_eviction(&self, response: &Result<BoxedResponse, HostError>) -> bool {
         match response {
             Ok(response) if response.extensions().get::<CrowdedHost>().is_some() => true,
             Ok(_) => self.table.lock().mailboxes.is_crowded(),

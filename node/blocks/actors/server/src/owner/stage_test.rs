@@ -34,14 +34,14 @@ use callboard_tests::app::{App, Reply};
 use callboard_types::{ActorKey, ClusterId, NodeId, PartitionId};
 use callboard_util::Instant;
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, Response};
+use http::HeaderMap;
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::host_client::{HostClient, HostDirectory, ReportingNodes, TypeHosts};
 use super::{Error, HandedTurns, OwnerContext, OwnerServices, OwnerState, PartitionOwner};
 use crate::host::{ActorHost, HostLimits, LeftoverActors};
-use crate::protocol::{ActorTurn, EventMark};
+use crate::protocol::{ActorTurn, BoxedResponse, EventMark};
 
 pub const NODE: NodeId = NodeId(7);
 /// A node that the owner may know of. It reaches it only after [`Stage::connect_other_node`].
@@ -54,7 +54,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// two milliseconds.
 const QUIET_PERIOD: Duration = Duration::from_millis(150);
 
-pub type Call = Pin<Box<dyn Future<Output = Result<Response<Bytes>, Error>> + Send>>;
+pub type Call = Pin<Box<dyn Future<Output = Result<BoxedResponse, Error>> + Send>>;
 
 /// A request that the app has read but not answered.
 #[derive(Debug)]

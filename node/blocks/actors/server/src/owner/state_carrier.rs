@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use callboard_actors_core::carried_state::{
     CarriedState, CarriedValue, CarryPlan, MAX_CARRIED_KEYS,
 };
@@ -18,14 +17,13 @@ use callboard_base::clock;
 use callboard_config::ReadMode;
 use callboard_machine::partition::{ActorOp, StateValue};
 use callboard_types::{ActorKey, NodeId};
-use http::Response;
 
 use super::context::OwnerContext;
 use super::held_reads::value_after;
 use super::host_client::DispatchRows;
 use super::reads::OwnerReads;
 use super::scheduler::TurnScheduler;
-use crate::protocol::{ActorTurn, StateWasRead};
+use crate::protocol::{ActorTurn, BoxedResponse, StateWasRead};
 
 /// Reads the rows for the dispatches of one epoch.
 pub(super) struct StateCarrier {
@@ -93,11 +91,7 @@ impl StateCarrier {
 
     /// Learns from the host's response whether the next turns need rows. Returns the response
     /// without the extension `StateWasRead` that says so.
-    pub fn record_response(
-        &self,
-        start: &TurnStart,
-        mut response: Response<Bytes>,
-    ) -> Response<Bytes> {
+    pub fn record_response(&self, start: &TurnStart, mut response: BoxedResponse) -> BoxedResponse {
         if response.extensions_mut().remove::<StateWasRead>().is_some() {
             self.change_plan(start, CarryPlan::record_read);
         }

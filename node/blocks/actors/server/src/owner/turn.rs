@@ -25,7 +25,7 @@ use callboard_base::clock;
 use callboard_base::held::HeldMemory;
 use callboard_base::problems::Problem;
 use callboard_base::shares::{FairPermit, FairShares};
-use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_base::tasks::{TaskKind, Tasks, pin_in_place};
 use callboard_dapr::actor_config::ActorTypeConfig;
 use callboard_machine::partition::CommandRejection;
 use callboard_machine::partition::idempotency::KeyRefusal;
@@ -33,7 +33,7 @@ use callboard_raft::OwnerLease;
 use callboard_resources::executor::CallTimeout;
 use callboard_types::{ActorKey, NodeId};
 use callboard_util::Instant;
-use http::{HeaderMap, Response, Uri};
+use http::{HeaderMap, Uri};
 use tokio::sync::oneshot;
 
 use super::context::OwnerContext;
@@ -49,10 +49,10 @@ use super::turn_record::TurnRecord;
 use super::writes::{LEASE_CONFIRM_TIMEOUT, OwnerWrites, StateWrite};
 use crate::host::{OngoingTurns, TurnDispatch};
 use crate::problems::TURNS_CUT;
-use crate::protocol::ActorTurn;
 use crate::protocol::handover::TurnOutcome;
 use crate::protocol::host_error::Error as HostError;
 use crate::protocol::owner_error::Error;
+use crate::protocol::{ActorTurn, BoxedResponse};
 
 /// The error message for an event to a reentrant actor type. A write does not name its turn, so a
 /// gate cannot hold the writes of turns that overlap.
@@ -98,7 +98,7 @@ impl TurnRunner {
     }
 
     /// Runs a turn and returns the app's response. A response with an error status is `Ok`, too.
-    pub async fn run(self: &Arc<Self>, mut turn: Arc<ActorTurn>) -> Result<Response<Bytes>, Error> {
+    pub async fn run(self: &Arc<Self>, mut turn: Arc<ActorTurn>) -> Result<BoxedResponse, Error> {
         let (config, permit) = self.accept(&turn)?;
         self.writes.expect_write();
 
@@ -117,12 +117,12 @@ impl TurnRunner {
             let runner = self.clone();
             let turn = turn.clone();
             let gate = gate.clone();
-            async move {
+            pin_in_place(|| async move {
                 let _permit = permit;
                 let response = runner.run_turn(&turn, &record, call, start, &gate).await;
                 record.end(&response);
                 response
-            }
+            })
         };
 
         tokio::select! {
@@ -206,7 +206,7 @@ impl TurnRunner {
         call: CallId,
         mut start: TurnStart,
         gate: &TurnGate,
-    ) -> Result<Response<Bytes>, Error> {
+    ) -> Result<BoxedResponse, Error> {
         // The hosts that have quarantined the actor, because they may still run an abandoned
         // handler of it.
         let mut avoided = Vec::new();
@@ -223,7 +223,7 @@ impl TurnRunner {
                 // The caller's timeout keeps running if the turn restarts.
                 gated = Box::pin(self.commits.enter(turn, &start, record.admitted_at())).await?;
                 if let Some(repeat) = gated.take_if(|gated| gated.is_repeat()) {
-                    let done = Ok(Response::default());
+                    let done = Ok(BoxedResponse::default());
                     return Box::pin(self.end_turn(
                         turn,
                         started,
@@ -286,8 +286,8 @@ impl TurnRunner {
         started: StartedTurn,
         mut gated: Option<Box<GatedTurn>>,
         end: TurnEnd,
-        result: Result<Response<Bytes>, Error>,
-    ) -> Result<Response<Bytes>, Error> {
+        result: Result<BoxedResponse, Error>,
+    ) -> Result<BoxedResponse, Error> {
         let ungated = TurnOutcome {
             has_response: result.is_ok(),
             ..TurnOutcome::without_response(end)
@@ -311,7 +311,7 @@ impl TurnRunner {
                 finished
             }
             TurnEnding::HandedOver(request) => {
-                let has_succeeded = result.as_ref().is_ok_and(is_success);
+                let has_succeeded = result.as_deref().is_ok_and(is_success);
                 outcome.after_turn = if has_succeeded {
                     turn.fired_op.clone()
                 } else {
@@ -396,7 +396,7 @@ impl TurnRunner {
         record: &TurnRecord,
         start: &TurnStart,
         gated: Option<&GatedTurn>,
-    ) -> (Result<Response<Bytes>, Error>, DispatchEnd) {
+    ) -> (Result<BoxedResponse, Error>, DispatchEnd) {
         // This may wait for the disk, so it comes before the checks.
         let remote_host = start
             .host
@@ -431,7 +431,13 @@ impl TurnRunner {
             );
         };
 
-        let mut dispatch = TurnDispatch {
+        // Pass the chain's id on even if this type is not reentrant: the chain may call an earlier
+        // actor again.
+        let mut call = turn
+            .call
+            .with_chain(start.chain.as_ref().or(turn.chain.as_ref()));
+        let span = record.record_dispatch(turn, start, host, &mut call.headers);
+        let dispatch = TurnDispatch {
             token,
             opens: start.opens,
             chain: start.chain.clone(),
@@ -440,13 +446,9 @@ impl TurnRunner {
             tick: turn.tick.clone(),
             is_gated: gated.is_some(),
             state: None,
-            // Pass the chain's id on even if this type is not reentrant: the chain may call an
-            // earlier actor again.
-            call: turn
-                .call
-                .with_chain(start.chain.as_ref().or(turn.chain.as_ref())),
+            span,
+            call,
         };
-        record.record_dispatch(turn, start, host, &mut dispatch.call.headers);
 
         let result = if self.hosts.catalog().is_local(host) {
             let lease = self.lease.clone();
@@ -474,8 +476,8 @@ impl TurnRunner {
         &self,
         turn: &ActorTurn,
         host: NodeId,
-        response: Result<Response<Bytes>, HostError>,
-    ) -> (Result<Response<Bytes>, Error>, DispatchEnd) {
+        response: Result<BoxedResponse, HostError>,
+    ) -> (Result<BoxedResponse, Error>, DispatchEnd) {
         let not_dispatched = DispatchEnd::Ended(TurnEnd::NotDispatched);
         match response {
             Ok(response) => (Ok(response), DispatchEnd::Ended(TurnEnd::Done)),

@@ -324,6 +324,7 @@ async fn a_host_with_the_flag_refuses_a_turn_without_a_gate() {
         tick: None,
         is_gated: false,
         state: None,
+        span: None,
         call: AppCall::callback(path::timer(&cat("felix"), "nap"), Vec::new()),
     };
     let host = stage.context.hosts.local().clone();

@@ -24,6 +24,7 @@ use prost::Message;
 use super::gates::{ActivationGate, HeldRow};
 use super::reads::OwnerReads;
 use super::writes::OwnerWrites;
+use crate::protocol::BoxedResponse;
 use crate::protocol::convert;
 use crate::protocol::owner_error::Error;
 
@@ -35,7 +36,7 @@ pub(super) enum KeyedCall {
     /// The key is free, so the app is called.
     First(Box<IdempotencyKey>),
     /// The app is not called, and the caller gets this.
-    Resolved(Box<Result<Response<Bytes>, Error>>),
+    Resolved(Box<Result<BoxedResponse, Error>>),
 }
 
 /// Looks the key up. The commit of the first attempt may still be in flight, so the output gate,
@@ -127,7 +128,7 @@ fn to_used_key(op: &ActorOp) -> Option<UsedKey> {
 }
 
 /// Returns the stored response for a call that repeats an earlier one.
-fn replay(used: UsedKey, key: &IdempotencyKey) -> Result<Response<Bytes>, Error> {
+fn replay(used: UsedKey, key: &IdempotencyKey) -> Result<BoxedResponse, Error> {
     if !used.is_repeated_by(key) {
         return Err(refusal_error(KeyRefusal::Reused));
     }

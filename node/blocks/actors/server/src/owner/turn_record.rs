@@ -4,10 +4,9 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use callboard_actors_core::mailbox::{CallId, RequestKind, TurnStart};
 use callboard_base::clock;
-use callboard_http::trace_context::SpanContext;
+use callboard_http::trace_context::{SpanContext, TRACEPARENT};
 use callboard_telemetry::stats::{CallStats, MailboxWatch};
 use callboard_telemetry::traces::span::{self, Span};
 use callboard_types::NodeId;
@@ -15,8 +14,8 @@ use callboard_util::Instant;
 use http::{HeaderMap, Response};
 
 use super::call_tracker::{CallTracker, TrackedCall};
-use crate::protocol::ActorTurn;
 use crate::protocol::owner_error::Error;
+use crate::protocol::{ActorTurn, BoxedResponse};
 
 /// A call from its arrival at the mailbox to the end of its turn. Dropping it ends the call
 /// everywhere.
@@ -24,6 +23,8 @@ pub(super) struct TurnRecord {
     watch: MailboxWatch,
     tracked: TrackedCall,
     span: Span,
+    /// The span that the headers of the call name.
+    context: Option<SpanContext>,
 }
 
 impl TurnRecord {
@@ -31,11 +32,11 @@ impl TurnRecord {
     /// copy whose headers name the new span.
     pub fn begin(turn: &mut Arc<ActorTurn>, tracker: &Arc<CallTracker>, stats: &CallStats) -> Self {
         let span = begin_span(turn);
-        let context = if span.is_recorded() {
-            SpanContext::from_headers(&turn.call.headers)
-        } else {
-            turn.cause
-        };
+        // The headers name the cause, unless they have just got a span. A reminder has no cause.
+        let context = turn
+            .cause
+            .filter(|_| !span.is_recorded())
+            .or_else(|| SpanContext::from_headers(&turn.call.headers));
 
         let arrived = clock::monotonic_and_wall();
         let tracked = tracker.track(&turn.actor, turn.kind.into(), Some(turn.clone()), arrived);
@@ -45,6 +46,7 @@ impl TurnRecord {
             watch,
             tracked,
             span,
+            context,
         }
     }
 
@@ -64,15 +66,19 @@ impl TurnRecord {
     }
 
     /// Records that the turn is sent to its host. `headers` get a mark in their trace context, by
-    /// which the turn's own calls and writes are recognised.
+    /// which the turn's own calls and writes are recognised. Returns that context.
     pub fn record_dispatch(
         &self,
         turn: &ActorTurn,
         start: &TurnStart,
         host: NodeId,
         headers: &mut HeaderMap,
-    ) {
-        self.tracked.mark_dispatched(turn, start, host, headers);
+    ) -> Option<SpanContext> {
+        let span = self
+            .tracked
+            .mark_dispatched(turn, start, host, self.context)?;
+        headers.insert(TRACEPARENT, span.to_header());
+        Some(span)
     }
 
     /// Records that the call has lost its turn, and waits for another one.
@@ -81,9 +87,10 @@ impl TurnRecord {
     }
 
     /// Records the outcome of the turn.
-    pub fn end(mut self, response: &Result<Response<Bytes>, Error>) {
+    pub fn end(mut self, response: &Result<BoxedResponse, Error>) {
         self.span.set_outcome(response);
-        self.watch.end(response.as_ref().ok().map(Response::status));
+        self.watch
+            .end(response.as_deref().ok().map(Response::status));
     }
 }
 

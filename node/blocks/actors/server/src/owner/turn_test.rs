@@ -141,6 +141,7 @@ fn opening(stage: &Stage, activation: u64) -> TurnDispatch {
         tick: None,
         is_gated: false,
         state: None,
+        span: None,
         call: AppCall {
             uri,
             headers: HeaderMap::new(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use callboard_actors_core::mailbox::{TurnEnd, WriteOutcome};
 use callboard_base::clock;
-use callboard_base::tasks::Tasks;
+use callboard_base::tasks::{Tasks, pin_in_place};
 use callboard_cluster_core::clocks::LogClockLead;
 use callboard_machine::partition::topic::TopicOp;
 use callboard_machine::partition::{
@@ -305,13 +305,13 @@ impl OwnerWrites {
         announced: Option<AnnouncedWrite>,
     ) -> Result<(), Error> {
         let (writes, actor) = (self.clone(), actor.clone());
-        let command = async move {
+        let command = pin_in_place(|| async move {
             let result = writes.propose(actor, write).await;
             if let Some(announced) = announced {
                 announced.resolve(to_write_outcome(&result));
             }
             result
-        };
+        });
         self.tasks.run_to_completion("commit", command).await
     }
 
@@ -423,7 +423,11 @@ impl OwnerWrites {
             }
             response
         };
-        match self.tasks.run_to_completion("batch", commit).await {
+        match self
+            .tasks
+            .run_to_completion("batch", Box::pin(commit))
+            .await
+        {
             Ok(PartitionResponse::Done) => Ok(()),
             Ok(PartitionResponse::Rejected(rejection)) => Err(rejection.into()),
             Ok(PartitionResponse::Fenced { .. }) | Err(ProposeError::NotReady { .. }) => {

@@ -69,16 +69,38 @@ pub struct ActorTurn {
 impl ActorTurn {
     /// Creates the request for a method call. `deadline` is the caller's, if it has set one.
     pub fn call(actor: ActorKey, call: AppCall, deadline: Option<Instant>) -> Self {
-        Self {
-            caller_deadline: deadline,
-            ..Self::new(RequestKind::Call, actor, call, admission_deadline(deadline))
-        }
+        let cause = SpanContext::from_headers(&call.headers);
+        Self::call_in_span(actor, call, cause, deadline)
+    }
+
+    /// Creates a [`call`](Self::call) whose headers are known to name the span `cause`.
+    pub(crate) fn call_in_span(
+        actor: ActorKey,
+        call: AppCall,
+        cause: Option<SpanContext>,
+        deadline: Option<Instant>,
+    ) -> Self {
+        let begins_by = admission_deadline(deadline);
+        let mut turn = Self::with_cause(RequestKind::Call, actor, call, cause, begins_by);
+        turn.caller_deadline = deadline;
+        turn
     }
 
     pub(crate) fn new(
         kind: RequestKind,
         actor: ActorKey,
         call: AppCall,
+        begins_by: Instant,
+    ) -> Self {
+        let cause = SpanContext::from_headers(&call.headers);
+        Self::with_cause(kind, actor, call, cause, begins_by)
+    }
+
+    fn with_cause(
+        kind: RequestKind,
+        actor: ActorKey,
+        call: AppCall,
+        cause: Option<SpanContext>,
         begins_by: Instant,
     ) -> Self {
         Self {
@@ -88,7 +110,7 @@ impl ActorTurn {
             event: None,
             key: None,
             kind,
-            cause: SpanContext::from_headers(&call.headers),
+            cause,
             call,
             caller_deadline: None,
             begins_by,

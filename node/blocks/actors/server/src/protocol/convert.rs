@@ -31,6 +31,7 @@ pub use self::owner::{
     encode_ops,
 };
 pub(super) use self::owner::{decode_imported, decode_ops, encode_imported};
+use super::BoxedResponse;
 use super::{CrowdedHost, StateWasRead, TickRef};
 
 /// Why a message cannot be decoded.
@@ -191,7 +192,7 @@ pub(crate) fn encode_response(response: Response<Bytes>) -> wire::AppResponse {
 
 pub(crate) fn decode_response(
     response: wire::AppResponse,
-) -> Result<Response<Bytes>, InvalidMessage> {
+) -> Result<BoxedResponse, InvalidMessage> {
     let status = u16::try_from(response.status).map_err(|_| InvalidMessage::Range("status"))?;
     let mut decoded = Response::new(response.body);
     *decoded.status_mut() = StatusCode::from_u16(status).map_err(malformed("status"))?;
@@ -204,7 +205,7 @@ pub(crate) fn decode_response(
         decoded.extensions_mut().insert(StateWasRead);
     }
 
-    Ok(decoded)
+    Ok(Box::new(decoded))
 }
 
 pub(crate) fn encode_carried(state: CarriedState) -> wire::CarriedState {

@@ -246,7 +246,11 @@ impl<W: ShardWriter> Drop for RunningBatch<W> {
 
         // Dropping the future of `run_to_completion` moves the work to a task of its own, unless
         // the runtime has ended.
-        drop(self.batcher.tasks.run_to_completion("publish", commit));
+        drop(
+            self.batcher
+                .tasks
+                .run_to_completion("publish", Box::pin(commit)),
+        );
     }
 }
 

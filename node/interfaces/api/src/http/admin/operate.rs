@@ -401,7 +401,7 @@ pub async fn recover(
         // If the operator's command ends early, the nodes must not stop halfway: some would have
         // begun, others not.
         node.tasks()
-            .run_to_completion("recover", async move { member.recover().await })
+            .run_to_completion("recover", Box::pin(async move { member.recover().await }))
             .await
     } else {
         cluster.losses().await

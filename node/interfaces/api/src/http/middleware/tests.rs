@@ -26,47 +26,46 @@ struct Mirror {
 
 impl RequestHandler for Mirror {
     fn handle(&self, request: Request<Incoming>) -> ResponseFuture<'_> {
-        Box::pin(self.serve_request(request))
+        let client = Ipv4Addr::LOCALHOST.into();
+        self.middleware.serve(request, client, |routed, request| {
+            Box::pin(self.respond(routed, request))
+        })
     }
 }
 
 impl Mirror {
-    async fn serve_request(&self, request: Request<Incoming>) -> Response<ServedResponse> {
-        self.middleware
-            .serve(
-                request,
-                Ipv4Addr::LOCALHOST.into(),
-                async |routed, request| {
-                    let path = request.uri().path().to_owned();
-                    if path == "/wait" {
-                        self.arrived.notify_one();
-                        self.release.notified().await;
-                    }
-                    if matches!(routed, Ok(ApiRoute::Healthz)) {
-                        return no_content();
-                    }
-                    if path == "/stream" {
-                        let (sender, body) = Body::channel(2);
-                        for chunk in ["two ", "chunks"] {
-                            sender.send(Ok(chunk.into())).await.unwrap();
-                        }
-                        return Response::new(body);
-                    }
-                    let headers = format!("{:?}", request.headers());
-                    match request.into_body().collect(u64::MAX).await {
-                        Ok(_) if path == "/shout" => {
-                            let mut response = Response::new(Body::full("shout"));
-                            response
-                                .headers_mut()
-                                .insert(trace_context::TRACEPARENT, "mine".parse().unwrap());
-                            response
-                        }
-                        Ok(_) => Response::new(Body::full(headers)),
-                        Err(error) => ApiError::bad_request(error).into_response(),
-                    }
-                },
-            )
-            .await
+    async fn respond(
+        &self,
+        routed: Result<ApiRoute, RouteError>,
+        request: Request<Body>,
+    ) -> Response<Body> {
+        let path = request.uri().path().to_owned();
+        if path == "/wait" {
+            self.arrived.notify_one();
+            self.release.notified().await;
+        }
+        if matches!(routed, Ok(ApiRoute::Healthz)) {
+            return no_content();
+        }
+        if path == "/stream" {
+            let (sender, body) = Body::channel(2);
+            for chunk in ["two ", "chunks"] {
+                sender.send(Ok(chunk.into())).await.unwrap();
+            }
+            return Response::new(body);
+        }
+        let headers = format!("{:?}", request.headers());
+        match request.into_body().collect(u64::MAX).await {
+            Ok(_) if path == "/shout" => {
+                let mut response = Response::new(Body::full("shout"));
+                response
+                    .headers_mut()
+                    .insert(trace_context::TRACEPARENT, "mine".parse().unwrap());
+                response
+            }
+            Ok(_) => Response::new(Body::full(headers)),
+            Err(error) => ApiError::bad_request(error).into_response(),
+        }
     }
 }
 

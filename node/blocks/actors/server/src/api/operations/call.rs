@@ -22,11 +22,12 @@ use callboard_resources::{ResourcePart, Resources, executor};
 use callboard_telemetry::stats::response_status;
 use callboard_types::{ActorKey, ErrorClass, ReentrancyId};
 use http::header::{CONTENT_LENGTH, HeaderName, HeaderValue};
-use http::{HeaderMap, Response, StatusCode};
+use http::{HeaderMap, StatusCode};
 
 use super::errors;
 use crate::api::context::ActorApi;
 use crate::owner::Error as OwnerError;
+use crate::protocol::BoxedResponse;
 use crate::{ActorTurn, Error};
 
 /// An app sends this header to cancel a reminder. In the response to any other call it means
@@ -54,7 +55,7 @@ pub async fn invoke(
     api: &ActorApi,
     actor: &ActorKey,
     call: ActorCall<'_>,
-) -> Result<Response<Bytes>, ApiError> {
+) -> Result<BoxedResponse, ApiError> {
     let ActorCall {
         caller,
         method,
@@ -83,7 +84,7 @@ pub async fn invoke(
     });
 
     let chain = headers.remove_rare(&REENTRANCY_ID);
-    prepare_headers(&mut headers, caller, &api.node.config.namespace);
+    prepare_headers(api, &mut headers, caller);
     let chain = chain
         .as_ref()
         .and_then(|chain| chain.to_str().ok())
@@ -105,7 +106,9 @@ pub async fn invoke(
             "the app cannot be asked for that method: {error}"
         )))),
         Ok(uri) => {
-            let mut turn = ActorTurn::call(actor.clone(), AppCall { uri, headers, body }, deadline);
+            let call = AppCall { uri, headers, body };
+            let mut turn =
+                ActorTurn::call_in_span(actor.clone(), call, call_stats.span(), deadline);
             turn.chain = chain.map(ReentrancyId::from);
             turn.key = idempotency_key;
             match api.node.resources.current_with(ResourcePart::Resiliency) {
@@ -126,7 +129,7 @@ pub async fn invoke(
 }
 
 /// Removes the headers that the app must not get, and adds those that identify the caller.
-fn prepare_headers(headers: &mut HeaderMap, caller: &str, namespace: &str) {
+fn prepare_headers(api: &ActorApi, headers: &mut HeaderMap, caller: &str) {
     // The ingress sets this header to keep a call from the methods that receive events. It passes
     // the filter only for that caller.
     let closed = headers.remove_rare(&internal_headers::EVENT_METHODS_DENIED);
@@ -138,19 +141,25 @@ fn prepare_headers(headers: &mut HeaderMap, caller: &str, namespace: &str) {
     }
     headers.remove(CONTENT_LENGTH);
 
+    let caller = if caller == api.node.config.app_id {
+        api.app_id_header.clone()
+    } else {
+        HeaderValue::from_str(caller).ok()
+    };
     headers.insert(API_CALL, HeaderValue::from_static("true"));
-    for (name, text) in [(CALLER_APP_ID, caller), (CALLER_NAMESPACE, namespace)] {
-        if let Ok(value) = HeaderValue::from_str(text) {
-            headers.insert(name, value);
-        }
+    if let Some(caller) = caller {
+        headers.insert(CALLER_APP_ID, caller);
+    }
+    if let Some(namespace) = &api.namespace_header {
+        headers.insert(CALLER_NAMESPACE, namespace.clone());
     }
 }
 
 fn call_result(
     actor: &ActorKey,
     method: &str,
-    result: Result<Response<Bytes>, Error>,
-) -> Result<Response<Bytes>, CallFailure> {
+    result: Result<BoxedResponse, Error>,
+) -> Result<BoxedResponse, CallFailure> {
     match result {
         Ok(response) => check_app_response(actor, method, response),
         Err(error) => Err(call_failure(&error)),
@@ -164,7 +173,7 @@ async fn call_with_policies(
     resources: &Resources,
     method: &str,
     mut turn: ActorTurn,
-) -> Result<Response<Bytes>, CallFailure> {
+) -> Result<BoxedResponse, CallFailure> {
     let actor = &turn.actor.clone();
     let executors = resources.executors.as_ref();
     let Some(executor) = executors.and_then(|executors| executors.actors.get(&actor.actor_type))
@@ -205,7 +214,7 @@ struct GuardedCall<'a> {
 }
 
 impl executor::RepeatableCall for GuardedCall<'_> {
-    type Response = Result<Response<Bytes>, CallFailure>;
+    type Response = Result<BoxedResponse, CallFailure>;
 
     fn can_repeat(&self) -> bool {
         true
@@ -286,8 +295,8 @@ fn call_failure(error: &Error) -> CallFailure {
 fn check_app_response(
     actor: &ActorKey,
     method: &str,
-    mut response: Response<Bytes>,
-) -> Result<Response<Bytes>, CallFailure> {
+    mut response: BoxedResponse,
+) -> Result<BoxedResponse, CallFailure> {
     let outcome = AttemptOutcome::Failed(FailureKind::Http(response.status().as_u16()));
     let cancels_reminder = response
         .headers()
@@ -329,11 +338,11 @@ mod tests {
     fn only_a_success_of_the_app_is_an_answer() {
         let actor = ActorKey::new("default", "T", "I");
         let answer = |status: u16, body: &'static str| {
-            let response = Response::builder()
+            let response = http::Response::builder()
                 .status(status)
                 .body(Bytes::from_static(body.as_bytes()))
                 .expect("valid");
-            let answer = super::check_app_response(&actor, "M", response);
+            let answer = super::check_app_response(&actor, "M", Box::new(response));
             answer
                 .map(|ok| ok.status())
                 .map_err(|failure| failure.error.message.into_owned())

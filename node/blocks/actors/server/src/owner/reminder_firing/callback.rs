@@ -3,15 +3,15 @@
 //! An *occurrence* is one due time of a schedule, and a *firing* is its delivery. A `FiringStep`
 //! names the occurrence, and says how many missed ones were left out before it.
 
-use bytes::Bytes;
 use callboard_actors_core::missed::FiringStep;
 use callboard_app::call::{AppCall, OCCURRENCE, PERMANENT};
 use callboard_app::{Error as AppError, path};
 use callboard_dapr::reminder::callback_body;
 use callboard_types::{ActorKey, ErrorClass};
 use http::header::HeaderValue;
-use http::{HeaderMap, HeaderName, Response};
+use http::{HeaderMap, HeaderName};
 
+use crate::protocol::BoxedResponse;
 use crate::protocol::host_error::Error as HostError;
 use crate::protocol::owner_error::Error;
 
@@ -28,7 +28,7 @@ const JOB_MISSED: HeaderName = HeaderName::from_static("callboard-job-missed");
 /// The result of one try to fire an occurrence.
 pub(super) enum FiringResult {
     /// The app has handled the firing. A hand-over waits until this response is dropped.
-    Handled(Response<Bytes>),
+    Handled(BoxedResponse),
     /// The app responded with an error, or not at all. This uses up an attempt of the failure
     /// policy.
     Failed(String),
@@ -99,7 +99,7 @@ fn step_headers(
 }
 
 /// Decides what the response to a firing, or its error, means for the reminder.
-pub(super) fn classify_response(response: Result<Response<Bytes>, Error>) -> FiringResult {
+pub(super) fn classify_response(response: Result<BoxedResponse, Error>) -> FiringResult {
     match response {
         Ok(response) if response.status().is_success() => FiringResult::Handled(response),
         Ok(response) => {

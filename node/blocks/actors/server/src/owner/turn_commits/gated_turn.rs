@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use callboard_actors_core::mailbox::TurnEnd;
 use callboard_actors_core::output_gate::{CommitNumber, GateBatch, GateRefusal};
 use callboard_app::Error as AppError;
@@ -15,7 +14,6 @@ use callboard_base::clock;
 use callboard_machine::partition::{self, ActorOp};
 use callboard_resources::executor::CallTimeout;
 use callboard_util::Instant;
-use http::Response;
 
 use super::commit_order::wait_until_durable;
 use super::{TurnCommits, is_success, owner_op, too_large};
@@ -24,9 +22,9 @@ use crate::owner::scheduler::StartedTurn;
 use crate::owner::turn_events;
 use crate::owner::turn_keys::{self, KeyedCall};
 use crate::owner::writes::LEASE_CONFIRM_TIMEOUT;
-use crate::protocol::EventMark;
 use crate::protocol::handover::{HeldWrites, TurnOutcome};
 use crate::protocol::owner_error::Error;
+use crate::protocol::{BoxedResponse, EventMark};
 
 /// Whether a turn handles an event.
 pub(super) enum HandledEvent {
@@ -64,8 +62,8 @@ impl GatedTurn {
     pub fn conclude(
         &mut self,
         end: TurnEnd,
-        result: Result<Response<Bytes>, Error>,
-    ) -> (Result<Response<Bytes>, Error>, TurnOutcome) {
+        result: Result<BoxedResponse, Error>,
+    ) -> (Result<BoxedResponse, Error>, TurnOutcome) {
         let result = result.and_then(|response| self.check_response_deadline(response));
         let mut dedup_ops = Vec::new();
         if let HandledEvent::First(mark) = &self.event {
@@ -155,7 +153,7 @@ impl GatedTurn {
     }
 
     /// Returns the response, or a timeout error if the caller's timeout has already expired.
-    fn check_response_deadline(&self, response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
+    fn check_response_deadline(&self, response: BoxedResponse) -> Result<BoxedResponse, Error> {
         match self
             .response_deadline
             .filter(|(deadline, _)| *deadline <= clock::monotonic())

@@ -309,7 +309,7 @@ pub fn encode_actor_response(response: ActorResponse) -> wire::ActorResponse {
     use wire::actor_response::Outcome as WireOutcome;
 
     let encoded = match response {
-        ActorResponse::Response(response) => WireOutcome::Response(encode_response(response)),
+        ActorResponse::Response(response) => WireOutcome::Response(encode_response(*response)),
         ActorResponse::Done => WireOutcome::Done(wire::Nothing {}),
         ActorResponse::State(value) => WireOutcome::State(match value {
             Some(StateValue {
