@@ -9,7 +9,7 @@ use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::ops::Deref;
 use std::sync::{Arc, LazyLock};
 
-use crate::partition::{hash_key_bytes, with_key_bytes};
+use crate::stable_hash::{hash_key_bytes, with_key_bytes};
 
 /// Callers choose the names of actors, so they must not be able to predict collisions in a table.
 static TABLE_HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);

@@ -4,10 +4,10 @@
 //! an [`Epoch`] has no arithmetic but "the next one"; an [`ErrorClass`] says what may have
 //! happened. This crate must stay small: a type that only one crate needs belongs to that crate.
 //!
-//! `ids`, `gateway`, `epoch` and `reentrancy` have identities and tokens, and `partition` maps keys
-//! to partitions. `bucket`, `topic`, `idempotency` and `reserved` say how data other than actors is
-//! stored under actor keys. The rest are small values: times, delays, error classes, policies,
-//! quotas and topic wildcards.
+//! `actor_key`, `ids`, `gateway`, `epoch` and `reentrancy` have identities and tokens. `stable_hash`
+//! and `partition` map keys to partitions. `bucket`, `topic`, `idempotency` and `reserved` say how
+//! data other than actors is stored under actor keys. The rest are small values: times, delays,
+//! error classes, policies, quotas and topic wildcards.
 //!
 //! # Guarantees
 //!
@@ -32,6 +32,7 @@ mod policy;
 mod reentrancy;
 mod registry_quotas;
 mod reserved;
+mod stable_hash;
 mod time;
 mod topic;
 mod wildcards;
@@ -43,13 +44,14 @@ pub use error::ErrorClass;
 pub use gateway::{GatewayIdentity, GatewayRole, UnknownGatewayRole};
 pub use idempotency::{idempotency_storage_key, is_actor_idempotency_namespace, target_namespace};
 pub use ids::{ClusterId, GroupId, NodeId, PartitionId, ProofId, ReplicaId};
-pub use partition::{HASH_VERSION, HashRange, MAX_PARTITIONS, PartitionMap, key_hash};
+pub use partition::{HashRange, MAX_PARTITIONS, PartitionMap};
 pub use policy::FailurePolicy;
 pub use reentrancy::ReentrancyId;
 pub use registry_quotas::RegistryQuotas;
 pub use reserved::{
     COMPANIONS_NAMESPACE, JOB_TYPE_PREFIX, RESERVED_TYPE_PREFIX, companion_storage_key,
 };
+pub use stable_hash::{HASH_VERSION, key_hash};
 pub use time::Timestamp;
 pub use topic::{
     SHARDS_NAMESPACE, ShardKey, TopicKey, covers, is_topic_namespace, marked_namespace,
