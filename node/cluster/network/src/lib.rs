@@ -37,7 +37,7 @@
 //! Only storage nodes gossip. A gateway, which holds no replicas, gets the same view from one
 //! storage node, its *home node*. A gateway that becomes a storage node starts to gossip.
 //!
-//! Twice a second, and at each change:
+//! Every 400 ms, and at each change:
 //!
 //! 1. `gossip/follower.rs`: calls its home node; looks for another one if that fails or sees no
 //!    majority.

@@ -8,7 +8,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_base::clock;
 use callboard_proto::calls as wire;
 use callboard_types::{GatewayIdentity, NodeId};
 use prost::Message;
@@ -81,7 +80,7 @@ impl GossipHandle {
             // timeout, the response lists no members.
             drop(
                 tokio::time::timeout(
-                    clock::wall().until_next_multiple(LONG_POLL_TIMEOUT),
+                    inner.time.until_next_beat(LONG_POLL_TIMEOUT),
                     members.wait_for(|members| members.last_change > after),
                 )
                 .await,

@@ -148,7 +148,7 @@ async fn idle_traffic_does_not_grow_with_the_number_of_gateways() {
         for counter in [&cluster.bytes, &cluster.gossip.longest] {
             counter.store(0, Ordering::Relaxed);
         }
-        tokio::time::sleep(Duration::from_secs(5)).await;
+        tokio::time::sleep(20 * super::feed::LONG_POLL_TIMEOUT).await;
         let per_gateway = cluster.bytes.load(Ordering::Relaxed) as u64 / gateways;
         idle.push((per_gateway, cluster.gossip.longest.load(Ordering::Relaxed)));
         cluster.gossip.check();
