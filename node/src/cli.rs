@@ -78,9 +78,11 @@ pub(crate) use startup::prepare_from;
 /// The maximum number of threads for blocking work. During a write stall of the store, each
 /// partition may wait on one of them.
 const MAX_BLOCKING_THREADS: usize = 64 + callboard_types::MAX_PARTITIONS as usize;
-/// How long such a thread waits for more work. The checks of the node's files come once a second,
-/// and need not start a thread each time. They keep no more than a few alive.
-const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(1_200);
+/// How long such a thread waits for more work. It is shorter than the time between two checks of
+/// the node's files and disk. Otherwise these checks would keep idle threads alive.
+const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(400);
+/// The same in a sidecar. Its only check, that of its files, keeps one thread and starts no new one.
+const SIDECAR_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(1_200);
 
 /// Runs what the command line requests, and returns the exit code of the process. If that is a
 /// node, it ends the process itself.
@@ -263,10 +265,14 @@ fn serve(
     program: ProgramName,
     log: &logging::LogSettings,
 ) -> anyhow::Result<u8> {
+    let workload = NodeWorkload::from_config(&start.config);
     let mut builder = runtime_builder();
     if env.get("TOKIO_WORKER_THREADS").is_none() {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        builder.worker_threads(NodeWorkload::from_config(&start.config).worker_threads(cpus));
+        builder.worker_threads(workload.worker_threads(cpus));
+    }
+    if workload == NodeWorkload::Sidecar {
+        builder.thread_keep_alive(SIDECAR_THREAD_KEEP_ALIVE);
     }
     let runtime = builder.build().context("cannot start the runtime")?;
 
