@@ -6,7 +6,7 @@
 //!
 //! A handler is in the file before its request goes to the app. So after a restart, every actor that
 //! was not idle is quarantined. It leaves the file before its response goes to the caller, unless
-//! the app completes thousands of handlers a second: then up to [`CLEAR_DELAY`] later.
+//! another handler has completed just before it: then up to [`CLEAR_DELAY`] later.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -347,6 +347,8 @@ impl Drop for RunningHandler<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use callboard_actors_core::fence::FenceLimits;
     use callboard_app::ChannelLimits;
     use callboard_app::metrics::AppCalls;
@@ -356,12 +358,9 @@ mod tests {
     use crate::host::LeftoverActors;
     use crate::host::handler_file::RecordedHandlers;
 
-    #[tokio::test]
-    async fn after_a_burst_the_file_has_exactly_the_running_handler() {
-        let directory = tempfile::tempdir().unwrap();
+    fn start(directory: &Path, tasks: &Tasks) -> AppHandlers {
         let fence = FenceLimits { activations: 1 };
-        let leftovers = LeftoverActors::read(directory.path(), DirectoryAge::New, None, fence);
-        let tasks = Tasks::new();
+        let leftovers = LeftoverActors::read(directory, DirectoryAge::New, None, fence);
         let limits = ChannelLimits {
             head: 1,
             metadata: 1,
@@ -369,23 +368,54 @@ mod tests {
             message: 1,
             response: Duration::ZERO,
         };
-        let app = AppChannel::start(None, "own", None, &tasks, limits, AppCalls::default());
-        let handlers = AppHandlers::new(leftovers.unwrap().handlers, app, Duration::ZERO);
+        let app = AppChannel::start(None, "own", None, tasks, limits, AppCalls::default());
+        AppHandlers::new(leftovers.unwrap().handlers, app, Duration::ZERO)
+    }
 
+    /// Completes a hundred handlers at once, and begins another one in a slot of theirs.
+    fn begin_after_burst(handlers: &AppHandlers) -> RunningHandler<'_> {
         let felix = ActorKey::new("default", "Cat", "felix");
         let begin = || handlers.begin(&felix, TurnContext::default(), HandlerCommits::EachWrite);
+
         let burst: Vec<_> = (0..100).map(|_| begin()).collect();
         for handler in burst {
             handler.end(&Ok(Response::default()));
         }
-        let _running = begin();
+        begin()
+    }
+
+    fn count_recorded(directory: &Path) -> usize {
+        let recorded = HandlerFile::read(&directory.join("handlers"));
+        let RecordedHandlers::Listed { handlers, .. } = recorded else {
+            panic!("{recorded:?}");
+        };
+        handlers.len()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn shortly_after_a_burst_the_file_has_only_the_running_handler() {
+        let directory = tempfile::tempdir().unwrap();
+        let tasks = Tasks::new();
+        let handlers = start(directory.path(), &tasks);
+        let _running = begin_after_burst(&handlers);
+
+        let clearing = handlers.clear_stale_slots(&tasks);
+        let ended = tokio::time::timeout(CLEAR_DELAY * 2, clearing).await;
+
+        assert!(ended.is_err(), "the task runs until the node stops");
+        assert_eq!(count_recorded(directory.path()), 1);
+    }
+
+    #[tokio::test]
+    async fn after_a_stop_the_file_has_only_the_running_handler() {
+        let directory = tempfile::tempdir().unwrap();
+        let tasks = Tasks::new();
+        let handlers = start(directory.path(), &tasks);
+        let _running = begin_after_burst(&handlers);
+
         tasks.join().await;
         handlers.clear_stale_slots(&tasks).await;
 
-        let recorded = HandlerFile::read(&directory.path().join("handlers"));
-        assert!(
-            matches!(&recorded, RecordedHandlers::Listed { handlers, .. } if handlers.len() == 1),
-            "{recorded:?}"
-        );
+        assert_eq!(count_recorded(directory.path()), 1);
     }
 }
