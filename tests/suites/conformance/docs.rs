@@ -447,7 +447,7 @@ fn the_bench_records_the_cost_of_a_call_and_shows_its_change() {
     let brief = ["--rows=call", "--duration=200ms", "--no-valgrind"];
     let table = printed(&[&["bench", "cost", &record_flag][..], &brief].concat());
 
-    assert!(table.contains(" %) |"), "{table}");
+    assert!(table.contains("(-100 %)"), "{table}");
     let recorded = std::fs::read_to_string(record).unwrap();
     assert!(
         recorded.contains("| 7.0 ") && !recorded.contains("1,000,000"),

@@ -83,14 +83,16 @@ impl ClusterApi {
         while last_change.elapsed() < QUIET_PERIOD
             || started.elapsed() < balanced_after + QUIET_PERIOD
         {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let Err(reason) = self.check_settled(nodes).await else {
+                continue;
+            };
+
             ensure!(
                 started.elapsed() < SETTLE_TIMEOUT,
-                "the cluster did not come to rest within {SETTLE_TIMEOUT:?}"
+                "the cluster has not settled within {SETTLE_TIMEOUT:?}: {reason:#}"
             );
-            tokio::time::sleep(POLL_INTERVAL).await;
-            if !self.is_settled(nodes).await.unwrap_or(false) {
-                last_change = Instant::now();
-            }
+            last_change = Instant::now();
         }
 
         // Until the hosts count as stable, new actors go only to the apps that were there before.
@@ -98,22 +100,35 @@ impl ClusterApi {
         Ok(())
     }
 
-    /// Whether all nodes are up, each storage node has replicas, and nothing moves.
-    async fn is_settled(&self, nodes: usize) -> anyhow::Result<bool> {
+    /// Checks that all nodes are up, each storage node has replicas, and nothing moves.
+    async fn check_settled(&self, nodes: usize) -> anyhow::Result<()> {
         let status = self.get("status").await?;
         let partitions = &status["partitions"];
-        let are_all_owned = partitions["unowned"].as_array().is_some_and(Vec::is_empty);
-        let is_changing = status["moves"] != 0 || !partitions["splittingTo"].is_null();
-        if status["nodes"]["up"] != nodes || is_changing || !are_all_owned {
-            return Ok(false);
-        }
+        ensure!(status["nodes"]["up"] == nodes, "not all nodes are up");
+        ensure!(
+            partitions["unowned"].as_array().is_some_and(Vec::is_empty),
+            "a partition has no owner"
+        );
+        ensure!(
+            status["moves"] == 0 && partitions["splittingTo"].is_null(),
+            "partitions are moving or splitting"
+        );
 
         let response = self.get("nodes").await?;
-        let nodes = response["nodes"]
+        let storage_nodes: Vec<_> = response["nodes"]
             .as_array()
-            .context("the response has no nodes")?;
-        Ok(nodes
+            .context("the response has no nodes")?
             .iter()
-            .all(|node| node["role"] != "storage" || node["holds"] != 0))
+            .filter(|node| node["role"] == "storage")
+            .collect();
+        ensure!(
+            storage_nodes.iter().all(|node| node["holds"] != 0),
+            "a storage node has no replica"
+        );
+        ensure!(
+            storage_nodes.len() < 3 || status["mayFail"].as_u64() > Some(0),
+            "the partitions are not replicated"
+        );
+        Ok(())
     }
 }

@@ -72,7 +72,9 @@ impl CostNodes {
                     .token(&["--namespace=default", "--app", &launcher.id])
                     .await?;
                 let token = format!("--enrolment-token={token}");
-                targets.push(launcher.start_with_app(&[&join, &token]).await?);
+                let resources = launcher.resources_flag()?;
+                let flags = [join.as_str(), &token, &resources];
+                targets.push(launcher.start_with_app(&flags).await?);
                 ClusterApi::new(storage).with_token(&launcher.token(&["--operator"]).await?)
             }
         };
@@ -154,6 +156,14 @@ impl CostLauncher<'_> {
         let app_port = format!("--app-port={app_port}");
         self.start(&[flags, &[&app_port, &dapr_port]].concat())
             .await
+    }
+
+    /// Creates an empty directory of resources, and returns its flag. A real sidecar has one, and
+    /// watches it for changes.
+    fn resources_flag(&self) -> anyhow::Result<String> {
+        let directory = self.deployment.isolated_directory("resources")?;
+        std::fs::create_dir_all(&directory).context("create the directory of resources")?;
+        Ok(format!("--resources-path={}", directory.display()))
     }
 
     /// Runs `callboard token` on the machine of the first node, and returns what it prints.
