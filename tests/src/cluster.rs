@@ -163,7 +163,14 @@ impl Cluster {
     /// Starts the app of a node, and returns it with the setup of that node.
     async fn start_app(&self, index: usize, config: Value) -> (App, Setup) {
         let app = App::bind(config, SocketAddr::new(self.app_ip, ports::free())).await;
-        let setup = (self.prepare)(index, Setup::new(&format!("app-{index}")).app(&app));
+        let mut setup = Setup::new(&format!("app-{index}")).app(&app);
+        // On a small machine, a node beside an app has one worker thread. With more it has other
+        // races, so each cluster gets nodes of both kinds.
+        if index % 2 == 1 {
+            setup = setup.env("TOKIO_WORKER_THREADS", "2");
+        }
+        let setup = (self.prepare)(index, setup);
+
         let node_address = setup.http();
         app.on("/actors/", move |call| {
             handle_turn(index, node_address, call)
