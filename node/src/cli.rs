@@ -49,9 +49,7 @@ use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use anyhow::Context;
 use callboard_base::compute::child::this_binary;
 use callboard_base::compute::evaluator;
 use callboard_base::descriptors;
@@ -68,21 +66,11 @@ use callboard_os::{app_process, signals, supervisor};
 use command::{CliAction, ParseStop};
 use report::{EXIT_USAGE, report};
 use startup::{prepare, resolve_launch, unix_seconds};
-use tokio::runtime::Runtime;
 
 use self::threads::NodeWorkload;
 use crate::boot::NodeStart;
 
 pub(crate) use startup::prepare_from;
-
-/// The maximum number of threads for blocking work. During a write stall of the store, each
-/// partition may wait on one of them.
-const MAX_BLOCKING_THREADS: usize = 64 + callboard_types::MAX_PARTITIONS as usize;
-/// How long such a thread waits for more work. It is shorter than the time between two checks of
-/// the node's files and disk. Otherwise these checks would keep idle threads alive.
-const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(400);
-/// The same in a sidecar. Its only check, that of its files, keeps one thread and starts no new one.
-const SIDECAR_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(1_200);
 
 /// Runs what the command line requests, and returns the exit code of the process. If that is a
 /// node, it ends the process itself.
@@ -148,7 +136,9 @@ fn perform(action: CliAction, env: &ProcessEnv, program: ProgramName) -> anyhow:
                 kubernetes::provisioner::run(args, env, &shutdown),
             )
         }
-        CliAction::Client(command) => build_runtime()?.block_on(command.run(env, program)),
+        CliAction::Client(command) => {
+            threads::command_runtime(env)?.block_on(command.run(env, program))
+        }
         CliAction::Compose(args) => {
             let file = compose::run(&args.files, &args.image, env)?;
             perform(CliAction::Print(file), env, program)
@@ -185,7 +175,7 @@ fn run_until_signal(
         let _ = logging::init(&launch.log);
     }
 
-    build_runtime()?.block_on(async {
+    threads::command_runtime(env)?.block_on(async {
         let _signals = signals::watch(shutdown)?;
         run_unless_forced(shutdown, server).await
     })
@@ -202,7 +192,7 @@ fn run_node_command(
         return Ok(0);
     }
     if run.flags.has("wait") {
-        return wait::run(&run.flags);
+        return wait::run(&run.flags, env);
     }
 
     signals::outlive_hangup(program)?;
@@ -212,7 +202,8 @@ fn run_node_command(
     }
     // A check sends nothing, so it does not ask Kubernetes for the zone.
     if run.flags.has(kubernetes::zone::FLAG) && !run.flags.has("check") {
-        let zone = build_runtime()?.block_on(kubernetes::zone::find(&run.flags, env))?;
+        let zone =
+            threads::command_runtime(env)?.block_on(kubernetes::zone::find(&run.flags, env))?;
         run.flags.set("zone", zone);
     }
 
@@ -223,7 +214,10 @@ fn run_node_command(
             file: None,
         }),
     };
-    let (launch, errors) = resolve_launch(run, env, program, output);
+    let (launch, mut errors) = resolve_launch(run, env, program, output);
+    if let Err(invalid) = threads::configured_threads(env) {
+        errors.extend(invalid);
+    }
     if launch.check_only {
         return Ok(check::run(&launch, errors)?);
     }
@@ -265,16 +259,7 @@ fn serve(
     program: ProgramName,
     log: &logging::LogSettings,
 ) -> anyhow::Result<u8> {
-    let workload = NodeWorkload::from_config(&start.config);
-    let mut builder = runtime_builder();
-    if env.get("TOKIO_WORKER_THREADS").is_none() {
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        builder.worker_threads(workload.worker_threads(cpus));
-    }
-    if workload == NodeWorkload::Sidecar {
-        builder.thread_keep_alive(SIDECAR_THREAD_KEEP_ALIVE);
-    }
-    let runtime = builder.build().context("cannot start the runtime")?;
+    let runtime = threads::node_runtime(env, NodeWorkload::from_config(&start.config))?;
 
     let shutdown = ShutdownSignal::default();
     let temporary = start
@@ -363,27 +348,6 @@ async fn run_unless_forced(
         () = shutdown.forced.cancelled() => Ok(1),
         result = node => result,
     }
-}
-
-/// Builds a runtime with the defaults of [`runtime_builder`].
-fn build_runtime() -> anyhow::Result<Runtime> {
-    runtime_builder()
-        .build()
-        .context("cannot start the runtime")
-}
-
-/// Configures a runtime with a thread for each CPU, or as many as `TOKIO_WORKER_THREADS` says.
-///
-/// Even with one thread it is of the multi-threaded kind: only that can hand its tasks to another
-/// thread while a write waits for the store.
-fn runtime_builder() -> tokio::runtime::Builder {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder
-        .enable_all()
-        .thread_name("callboard")
-        .max_blocking_threads(MAX_BLOCKING_THREADS)
-        .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE);
-    builder
 }
 
 /// Adds recovery instructions to the error if data is corrupt.

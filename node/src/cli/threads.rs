@@ -24,11 +24,30 @@
 //! A link is three tasks: that of hyper for the socket, a reader and a writer. Router, mailbox, fence
 //! and the HTTP client have no task. They run in that of the request.
 
-use callboard_config::{Config, NodeRole};
-use callboard_types::GatewayRole;
+use std::time::Duration;
 
+use anyhow::Context;
+use callboard_config::{Config, NodeRole};
+use callboard_os::env::ProcessEnv;
+use callboard_types::GatewayRole;
+use tokio::runtime::{Builder, Runtime};
+
+use super::usage_errors::UsageErrors;
+
+/// The environment variable with which the user sets the number of worker threads.
+const THREADS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
+const MAX_WORKER_THREADS: usize = 1_024;
 /// With fewer CPUs than this, a node leaves all but one to its app and to its own other threads.
 const MIN_CPUS_TO_SHARE: usize = 4;
+
+/// The maximum number of threads for blocking work. During a write stall of the store, each
+/// partition may wait on one of them.
+const MAX_BLOCKING_THREADS: usize = 64 + callboard_types::MAX_PARTITIONS as usize;
+/// How long such a thread waits for more work. It is shorter than the time between two checks of
+/// the node's files and disk. Otherwise these checks would keep idle threads alive.
+const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(400);
+/// The same in a sidecar. Its only check, that of its files, keeps one thread and starts no new one.
+const SIDECAR_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(1_200);
 
 /// What a node does beside its app, as far as it decides about its threads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,9 +85,53 @@ impl NodeWorkload {
     }
 }
 
+/// Builds the runtime of a node.
+///
+/// Even with one thread it is of the multi-threaded kind: only that can hand its tasks to another
+/// thread while a write waits for the store.
+pub fn node_runtime(env: &ProcessEnv, workload: NodeWorkload) -> anyhow::Result<Runtime> {
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = configured_threads(env)?.unwrap_or(workload.worker_threads(cpus));
+    let keep_alive = match workload {
+        NodeWorkload::Sidecar => SIDECAR_THREAD_KEEP_ALIVE,
+        NodeWorkload::StorageWithApp | NodeWorkload::Shared => BLOCKING_THREAD_KEEP_ALIVE,
+    };
+
+    Builder::new_multi_thread()
+        .enable_all()
+        .thread_name("callboard")
+        .worker_threads(threads)
+        .max_blocking_threads(MAX_BLOCKING_THREADS)
+        .thread_keep_alive(keep_alive)
+        .build()
+        .context("cannot start the runtime")
+}
+
+/// Builds the runtime of a command that is not a node. By default it has a thread for each CPU.
+pub fn command_runtime(env: &ProcessEnv) -> anyhow::Result<Runtime> {
+    node_runtime(env, NodeWorkload::Shared)
+}
+
+/// Returns the number of worker threads that the user has set. tokio would read the variable by
+/// itself, but panic if it is invalid.
+pub fn configured_threads(env: &ProcessEnv) -> Result<Option<usize>, UsageErrors> {
+    let Some(value) = env.get(THREADS_VARIABLE) else {
+        return Ok(None);
+    };
+    if let Ok(threads @ 1..=MAX_WORKER_THREADS) = value.parse() {
+        return Ok(Some(threads));
+    }
+
+    let mut errors = UsageErrors::default();
+    errors.add(
+        format!("{THREADS_VARIABLE}={value}"),
+        format!("give a number from 1 to {MAX_WORKER_THREADS}"),
+    );
+    Err(errors)
+}
+
 #[cfg(test)]
 mod tests {
-    use callboard_os::env::ProcessEnv;
     use callboard_os::program_name::ProgramName;
 
     use super::*;
@@ -97,5 +160,17 @@ mod tests {
         assert_eq!(threads(&[app]), [1, 16]);
         assert_eq!(threads(&[("role", "storage")]), [2, 16]);
         assert_eq!(threads(&[app, gateway, ("ingress-port", "8000")]), [2, 16]);
+    }
+
+    #[test]
+    fn the_variable_sets_the_threads_or_is_an_error() {
+        let workers = |value: &str| {
+            let env = ProcessEnv::from([(THREADS_VARIABLE, value)]);
+            let runtime = node_runtime(&env, NodeWorkload::Sidecar).ok()?;
+            Some(runtime.metrics().num_workers())
+        };
+
+        assert_eq!(["3", ""].map(workers), [Some(3), Some(1)]);
+        assert_eq!(["0", "-1", "abc", "1025"].map(workers), [None; 4]);
     }
 }

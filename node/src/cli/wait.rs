@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use callboard_commands::client::{ApiEndpoint, ApiRequest};
+use callboard_os::env::ProcessEnv;
 
 use super::flags::FlagValues;
 
@@ -19,10 +20,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// # Errors
 ///
 /// If it does not within [`WAIT_TIMEOUT`].
-pub fn run(flags: &FlagValues) -> anyhow::Result<u8> {
+pub fn run(flags: &FlagValues, env: &ProcessEnv) -> anyhow::Result<u8> {
     let port = flags.text("dapr-http-port").unwrap_or("3500");
     let endpoint = ApiEndpoint::parse(port)?;
-    super::build_runtime()?.block_on(wait_for_outbound(&endpoint, WAIT_TIMEOUT))
+    super::threads::command_runtime(env)?.block_on(wait_for_outbound(&endpoint, WAIT_TIMEOUT))
 }
 
 pub async fn wait_for_outbound(endpoint: &ApiEndpoint, timeout: Duration) -> anyhow::Result<u8> {
