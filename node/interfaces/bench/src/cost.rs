@@ -13,11 +13,12 @@ mod nodes;
 mod row;
 mod sheet;
 
-use std::io::{self, Write};
+use std::fs::File;
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use callboard_os::env::ProcessEnv;
 use callboard_util::parse::duration::parse_go_duration;
 use clap::{Parser, ValueEnum};
@@ -76,6 +77,7 @@ pub struct CostBenchArgs {
 ///
 /// Valgrind is missing, a node does not start, a request fails, or a file cannot be read or written.
 pub fn run(args: &CostBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
+    ensure!(!args.duration.is_zero(), "--duration must be above zero");
     let mut recorded = match &args.record {
         Some(file) => read_record(file).with_context(|| format!("--record {}", file.display()))?,
         None => CostSheet::default(),
@@ -113,13 +115,23 @@ pub fn run(args: &CostBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     Ok(0)
 }
 
-/// Reads an earlier table. A file that does not exist yet has no figures.
-fn read_record(file: &Path) -> io::Result<CostSheet> {
-    match std::fs::read_to_string(file) {
-        Ok(page) => Ok(CostSheet::parse(&page)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(CostSheet::default()),
-        Err(error) => Err(error),
-    }
+/// Reads an earlier table, and checks that the new one can replace it. Creates the file if it does
+/// not exist yet.
+fn read_record(file: &Path) -> anyhow::Result<CostSheet> {
+    let mut page = String::new();
+    File::options()
+        .read(true)
+        .append(true)
+        .create(true)
+        .open(file)?
+        .read_to_string(&mut page)?;
+
+    let sheet = CostSheet::parse(&page);
+    ensure!(
+        page.is_empty() || sheet != CostSheet::default(),
+        "the file has no table of costs, and would be overwritten"
+    );
+    Ok(sheet)
 }
 
 /// Starts the nodes of each topology in turn, measures its rows, and stops them.
@@ -150,7 +162,8 @@ async fn measure(
             let figures = measure_row(*row, &nodes, callgrind, args.duration)
                 .await
                 .context(row.title())?;
-            eprintln!("{}: {figures:.1?}", row.title());
+            let run = callgrind.map_or("plain run", |_| "run under Valgrind");
+            eprintln!("{}: the {run} is done", row.title());
             sheet.insert(*row, figures);
         }
 
@@ -220,4 +233,23 @@ async fn warm_up(
         warm_up: Duration::ZERO,
         ..load::closed_loop(addresses, requests, connections, duration)
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_file_or_a_table_of_costs_can_be_the_record() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("COST.md");
+        assert!(read_record(&file).is_ok());
+
+        std::fs::write(&file, "| actor call without state | 7 |\n").unwrap();
+        assert!(read_record(&file).is_ok());
+
+        std::fs::write(&file, "# My notes\n").unwrap();
+        assert!(read_record(&file).is_err());
+        assert!(read_record(&directory.path().join("missing/COST.md")).is_err());
+    }
 }
