@@ -71,12 +71,21 @@ pub fn runtime() -> tokio::time::Instant {
     tokio::time::Instant::now()
 }
 
-/// Sleeps until the next multiple of `period` on the wall clock.
+/// Returns the time until the next *beat*: the next multiple of `period` on the wall clock.
 ///
-/// Polling loops use this so that they wake together, and with the heartbeats of all nodes. Every
-/// wake-up has a cost for an idle node.
+/// Polling loops wait for beats so that they wake together, and with the heartbeats of all nodes.
+/// Every wake-up has a cost for an idle node.
+pub fn until_next_beat(period: Duration) -> Duration {
+    // Zero, unless a test has paused the runtime's clock. The wall clock misses what that skips.
+    let skipped = runtime()
+        .into_std()
+        .saturating_duration_since(std::time::Instant::now());
+    wall().saturating_add(skipped).until_next_multiple(period)
+}
+
+/// Sleeps [`until_next_beat`].
 pub fn next_beat(period: Duration) -> tokio::time::Sleep {
-    tokio::time::sleep(wall().until_next_multiple(period))
+    tokio::time::sleep(until_next_beat(period))
 }
 
 /// Returns an interval that ticks with [`next_beat`], for a loop that also waits for other events.
@@ -86,7 +95,7 @@ pub fn next_beat(period: Duration) -> tokio::time::Sleep {
 ///
 /// If `period` is zero.
 pub fn beats(period: Duration) -> tokio::time::Interval {
-    let next = runtime() + wall().until_next_multiple(period);
+    let next = runtime() + until_next_beat(period);
     let mut beats = tokio::time::interval_at(next.checked_sub(period).unwrap_or(next), period);
     beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     beats
@@ -165,5 +174,21 @@ impl OwnClock {
             ClockVerdict::Good => 0,
             ClockVerdict::Off(micros) => micros,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn beats_are_one_period_apart_under_paused_time() {
+        const PERIOD: Duration = Duration::from_secs(24 * 3600);
+
+        next_beat(PERIOD).await;
+        let first = runtime();
+        next_beat(PERIOD).await;
+
+        assert!((runtime() - first).abs_diff(PERIOD) < Duration::from_secs(60));
     }
 }

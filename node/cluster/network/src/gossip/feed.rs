@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::clock;
 use callboard_proto::calls as wire;
 use callboard_types::{GatewayIdentity, NodeId};
 use prost::Message;
@@ -80,7 +81,7 @@ impl GossipHandle {
             // timeout, the response lists no members.
             drop(
                 tokio::time::timeout(
-                    inner.time.until_next_beat(LONG_POLL_TIMEOUT),
+                    clock::until_next_beat(LONG_POLL_TIMEOUT),
                     members.wait_for(|members| members.last_change > after),
                 )
                 .await,

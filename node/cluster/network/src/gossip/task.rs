@@ -23,7 +23,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::tasks::Tasks;
 use callboard_cluster_core::view::ClusterView;
-use callboard_types::{NodeId, Timestamp};
+use callboard_types::NodeId;
 use callboard_util::Instant;
 use chitchat::transport::Transport;
 use chitchat::{
@@ -531,7 +531,6 @@ impl MembershipConfig {
 pub(super) struct GossipClock {
     origin: tokio::time::Instant,
     at_origin: Instant,
-    wall_at_origin: Timestamp,
 }
 
 impl GossipClock {
@@ -539,22 +538,11 @@ impl GossipClock {
         Self {
             origin: clock::runtime(),
             at_origin: clock::monotonic(),
-            wall_at_origin: clock::wall(),
         }
     }
 
     pub fn now(&self) -> Instant {
-        self.at_origin.saturating_add(self.elapsed())
-    }
-
-    /// Returns the time until the next multiple of `period`, as [`clock::next_beat`] would wait.
-    pub fn until_next_beat(&self, period: Duration) -> Duration {
-        self.wall_at_origin
-            .saturating_add(self.elapsed())
-            .until_next_multiple(period)
-    }
-
-    fn elapsed(&self) -> Duration {
-        clock::runtime().saturating_duration_since(self.origin)
+        self.at_origin
+            .saturating_add(clock::runtime().saturating_duration_since(self.origin))
     }
 }
