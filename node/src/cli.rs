@@ -214,17 +214,14 @@ fn run_node_command(
             file: None,
         }),
     };
-    let (launch, mut errors) = resolve_launch(run, env, program, output);
-    if let Err(invalid) = threads::configured_threads(env) {
-        errors.extend(invalid);
-    }
+    let (launch, errors) = resolve_launch(run, env, program, output);
     if launch.check_only {
         return Ok(check::run(&launch, errors)?);
     }
 
     let log = launch.log.clone();
     let result = if errors.is_empty() {
-        start(launch, env, program)
+        start(launch, program)
     } else {
         Err(errors.into())
     };
@@ -232,11 +229,7 @@ fn run_node_command(
 }
 
 /// Starts a node with valid settings, and waits until it has ended.
-fn start(
-    launch: resolve::NodeLaunch,
-    env: &ProcessEnv,
-    program: ProgramName,
-) -> anyhow::Result<u8> {
+fn start(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<u8> {
     if let Some(child) = launch.child.as_ref().filter(|child| child.is_missing()) {
         let program = child.program.to_string_lossy();
         let error = match program.starts_with('-') {
@@ -249,17 +242,18 @@ fn start(
 
     logging::init(&launch.log).map_err(anyhow::Error::msg)?;
     let log = launch.log.clone();
-    serve(prepare(launch, program)?, env, program, &log)
+    let worker_threads = launch.worker_threads;
+    serve(prepare(launch, program)?, worker_threads, program, &log)
 }
 
 /// Runs the node on its own runtime until it ends by itself, on request or by force.
 fn serve(
     start: NodeStart,
-    env: &ProcessEnv,
+    worker_threads: Option<usize>,
     program: ProgramName,
     log: &logging::LogSettings,
 ) -> anyhow::Result<u8> {
-    let runtime = threads::node_runtime(env, NodeWorkload::from_config(&start.config))?;
+    let runtime = threads::node_runtime(worker_threads, NodeWorkload::from_config(&start.config))?;
 
     let shutdown = ShutdownSignal::default();
     let temporary = start

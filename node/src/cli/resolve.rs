@@ -38,7 +38,7 @@ use super::log_plan::LogPlan;
 use super::usage_errors::UsageErrors;
 use super::{
     app_id, backup_flags, cluster_flags, enrolment_flags, ingress_flags, logging, port_flags,
-    registry_flags, secret_flags,
+    registry_flags, secret_flags, threads,
 };
 
 /// The allowed values for the largest header block of a request.
@@ -65,6 +65,8 @@ pub struct NodeLaunch {
     pub log_plan: Option<LogPlan>,
     /// The run file that the app belongs to.
     pub template: Option<RunTemplate>,
+    /// The number of worker threads, if the user has set it.
+    pub worker_threads: Option<usize>,
     /// Whether to only check the settings and start nothing (`--check`).
     pub check_only: bool,
     /// Whether `--enable-mtls` is given, with either value. It takes precedence over a
@@ -125,6 +127,10 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
     let logs = log_plan(reader);
     let template = run_template(reader);
     let check_only = reader.switch("check", false);
+    let worker_threads = threads::configured_threads(reader.env).unwrap_or_else(|invalid| {
+        reader.errors.extend(invalid);
+        None
+    });
 
     NodeLaunch {
         config,
@@ -133,6 +139,7 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
         log,
         log_plan: logs,
         template,
+        worker_threads,
         check_only,
         has_mtls_flag: reader.flags.has("enable-mtls"),
         notices: std::mem::take(&mut reader.notices),

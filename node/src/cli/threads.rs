@@ -85,13 +85,13 @@ impl NodeWorkload {
     }
 }
 
-/// Builds the runtime of a node.
+/// Builds the runtime of a node. `threads` is the number of worker threads that the user has set.
 ///
 /// Even with one thread it is of the multi-threaded kind: only that can hand its tasks to another
 /// thread while a write waits for the store.
-pub fn node_runtime(env: &ProcessEnv, workload: NodeWorkload) -> anyhow::Result<Runtime> {
+pub fn node_runtime(threads: Option<usize>, workload: NodeWorkload) -> anyhow::Result<Runtime> {
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    let threads = configured_threads(env)?.unwrap_or(workload.worker_threads(cpus));
+    let threads = threads.unwrap_or(workload.worker_threads(cpus));
     let keep_alive = match workload {
         NodeWorkload::Sidecar => SIDECAR_THREAD_KEEP_ALIVE,
         NodeWorkload::StorageWithApp | NodeWorkload::Shared => BLOCKING_THREAD_KEEP_ALIVE,
@@ -109,7 +109,7 @@ pub fn node_runtime(env: &ProcessEnv, workload: NodeWorkload) -> anyhow::Result<
 
 /// Builds the runtime of a command that is not a node. By default it has a thread for each CPU.
 pub fn command_runtime(env: &ProcessEnv) -> anyhow::Result<Runtime> {
-    node_runtime(env, NodeWorkload::Shared)
+    node_runtime(configured_threads(env)?, NodeWorkload::Shared)
 }
 
 /// Returns the number of worker threads that the user has set. tokio would read the variable by
@@ -165,8 +165,9 @@ mod tests {
     #[test]
     fn the_variable_sets_the_threads_or_is_an_error() {
         let workers = |value: &str| {
-            let env = ProcessEnv::from([(THREADS_VARIABLE, value)]);
-            let runtime = node_runtime(&env, NodeWorkload::Sidecar).ok()?;
+            let env = ProcessEnv::from([("HOME", "/home/u"), (THREADS_VARIABLE, value)]);
+            let launch = resolve(FlagValues::default(), &env, ProgramName::Callboard, None).ok()?;
+            let runtime = node_runtime(launch.worker_threads, NodeWorkload::Sidecar).unwrap();
             Some(runtime.metrics().num_workers())
         };
 
