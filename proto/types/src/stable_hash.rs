@@ -103,6 +103,7 @@ mod tests {
             assert_eq!(partition_among(16), PartitionId(partition));
             assert_eq!(partition_among(1), PartitionId(0));
         }
+        assert_eq!(GOLDEN.len(), 20);
     }
 
     #[test]
