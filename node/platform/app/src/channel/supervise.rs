@@ -348,7 +348,7 @@ impl AppSupervisor<'_> {
     /// Runs one round of checks on a running app: port, health and configuration.
     async fn watch(&mut self) {
         // The node wakes at each beat anyway.
-        let until_beat = clock::wall().until_next_multiple(WATCH_INTERVAL);
+        let until_beat = clock::until_next_beat(WATCH_INTERVAL);
         let until_probe = self.until_probe().unwrap_or(until_beat);
         let was_woken = self.sleep_unless_woken(until_probe.min(until_beat)).await;
         self.transport.close_idle_connections();
