@@ -338,11 +338,15 @@ async fn forms_of_nacos_without_a_login_fill_only_their_own_pool() {
         publication.send().await
     };
 
+    let upload = async || begin_upload(exposed.nacos, PATH, 90_001, 90_000).await;
     let mut uploads = Vec::new();
     for _ in 0..320 {
-        uploads.push(begin_upload(exposed.nacos, PATH, 90_001, 90_000).await);
+        uploads.push(upload().await);
     }
     eventually(TIMEOUT, "the pool of the forms is full", async || {
+        // A probe holds memory too. The node may refuse uploads for its sake, which leaves enough
+        // for every later probe. So each attempt fills the pool further.
+        uploads.push(upload().await);
         let response = publish(PATH).await;
         response.text().contains("too much memory").then_some(())
     })
