@@ -9,6 +9,7 @@ use std::time::Duration;
 use callboard_base::blocking::spawn_blocking;
 use callboard_base::clock;
 use callboard_config::FORWARDING_HINT;
+use callboard_http::hints;
 use callboard_invoke::ServiceInvoker;
 use callboard_resources::{BINDING_TYPES, BindingTarget, LiveResources, Resources};
 use futures_util::FutureExt;
@@ -158,8 +159,18 @@ fn binding_not_found(resources: &Resources, name: &str) -> BindingFailure {
             BINDING_TYPES.join(", ")
         )
     });
-    BindingFailure::refused(format!(
+    let error = format!(
         "couldn't find output binding {name}{}",
         reason.unwrap_or_default()
-    ))
+    );
+
+    let outputs = resources.bindings.iter().filter(|binding| {
+        binding
+            .target
+            .as_ref()
+            .is_some_and(|target| !supported_operations(target).is_empty())
+    });
+    let names = outputs.map(|binding| binding.name.as_str());
+    hints::log(&error, hints::choices("output bindings", names));
+    BindingFailure::refused(error)
 }

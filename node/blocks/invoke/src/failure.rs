@@ -10,11 +10,15 @@ use callboard_http::error::{ApiCode, ApiError};
 use callboard_policy::resiliency::retry::FailureKind;
 use callboard_resources::executor::{AttemptOutcome, CallFailure};
 use callboard_types::ErrorClass;
-use http::{Response, StatusCode};
+use callboard_util::human::ellipsize;
+use http::{Method, Response, StatusCode};
 
 use super::external;
 use super::headers::REFUSED;
 use super::request::InvokeRequest;
+
+/// How much of an unknown path is logged.
+const MAX_PATH_CHARS: usize = 120;
 
 /// Why a call to an app or a service inside the cluster failed.
 #[derive(Debug, thiserror::Error)]
@@ -132,8 +136,11 @@ impl InvokeRequest<'_> {
                 AttemptOutcome::Refused,
             ),
             InClusterError::App(AppError::Invalid(_)) => (api_error, AttemptOutcome::Refused),
-            InClusterError::NoApp
-            | InClusterError::Draining
+            InClusterError::NoApp => (
+                api_error.log_hint("start this node with --app-port and the port of its app"),
+                AttemptOutcome::Failed(FailureKind::NoResponse),
+            ),
+            InClusterError::Draining
             | InClusterError::App(_)
             | InClusterError::Node(_)
             | InClusterError::Service(_)
@@ -179,12 +186,18 @@ impl InvokeRequest<'_> {
     }
 }
 
-pub(super) fn no_target() -> ApiError {
+/// Returns the error for a request that matches no route and names no app.
+pub(super) fn no_target(method: &Method, path: &str) -> ApiError {
     ApiError::new(
         ApiCode::DirectInvoke,
         "failed getting app id either from the URL path or the header dapr-app-id",
     )
     .with_status(StatusCode::NOT_FOUND)
+    .log_hint(format_args!(
+        "no API has {method} {}. A method of an app is at /v1.0/invoke/APP/method/NAME, and one \
+         of an actor at /v1.0/actors/TYPE/ID/method/NAME",
+        ellipsize(path, MAX_PATH_CHARS)
+    ))
 }
 
 pub(super) fn no_method(target: &str) -> ApiError {

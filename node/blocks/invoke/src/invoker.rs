@@ -176,7 +176,9 @@ impl ServiceInvoker {
     pub async fn handle(&self, mut request: Request<Body>) -> Response<Body> {
         match target::find(request.uri().path(), request.headers()) {
             Err(error) => text(StatusCode::BAD_REQUEST, error.to_string()),
-            Ok(RequestedTarget::NoTarget) => no_target().into_response(),
+            Ok(RequestedTarget::NoTarget) => {
+                no_target(request.method(), request.uri().path()).into_response()
+            }
             Ok(RequestedTarget::NoMethod { target }) => no_method(&target).into_response(),
             Ok(RequestedTarget::Call { target, method }) => {
                 let permit = match self.calls().acquire_for_target(request.version(), &target) {

@@ -12,7 +12,7 @@
 //! Instances that are not ready are chosen only while no ready one serves. A node that has refused
 //! or lost a call is *ejected*: calls avoid it for a while.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -188,6 +188,15 @@ impl RemoteApps {
             .borrow()
             .instances(namespace, app_id)
             .is_some_and(|instances| !instances.nodes().is_empty())
+    }
+
+    /// Returns the ids of the apps in `namespace` that the view has.
+    pub(crate) fn app_ids(&self, namespace: &str) -> BTreeSet<String> {
+        let view = self.view.borrow().clone();
+        view.nodes()
+            .filter(|report| *report.namespace == *namespace)
+            .filter_map(|report| Some(report.app.as_ref()?.id.to_string()))
+            .collect()
     }
 
     /// Whether a node of this app is stopping gracefully, or has just stopped and may restart.

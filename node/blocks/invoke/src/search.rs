@@ -129,7 +129,7 @@ impl<'a> CalleeSearch<'a> {
                     "failed to invoke target {target} after {retries} retries. Error: couldn't \
                      find service: {target}{hint}"
                 );
-                return Err(self.unsent_failure(reason));
+                return Err(self.not_found(reason));
             };
 
             match reach_error {
@@ -152,6 +152,27 @@ impl<'a> CalleeSearch<'a> {
     /// Returns a retryable failure for a call that was never sent.
     fn unsent_failure(self, reason: impl std::fmt::Display) -> CallFailure {
         let error = ApiError::invoke(self.call.target, reason).unsent(true);
+        CallFailure::new(error, AttemptOutcome::Failed(FailureKind::NoResponse))
+    }
+
+    /// Returns the failure for a callee that no lookup has found, and logs which apps run.
+    fn not_found(self, reason: impl std::fmt::Display) -> CallFailure {
+        let AppResolver {
+            app_id, namespace, ..
+        } = self.resolver;
+        let mut apps = self
+            .remote()
+            .map(|remote| remote.app_ids(namespace))
+            .unwrap_or_default();
+        apps.insert(app_id.clone());
+
+        let error = ApiError::invoke(self.call.target, reason)
+            .unsent(true)
+            .log_hint(format_args!(
+                "the callee's node must run in this cluster, with that --app-id and an \
+                 --app-port. This node knows the apps {}",
+                Vec::from_iter(apps).join(", ")
+            ));
         CallFailure::new(error, AttemptOutcome::Failed(FailureKind::NoResponse))
     }
 

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `server`, `client`, `grpc` | the protocols |
 //! | `body`, `compression`, `observed` | bodies, their compression, and their observation for metrics |
-//! | `error` | the error responses of the APIs |
+//! | `error`, `hints` | the error responses of the APIs, and advice about them in the log |
 //! | `escaping` | percent-encoding |
 //! | `internal_headers`, `trace_context` | the headers among nodes, and those of traces |
 //! | `rare_headers` | a fast lookup of headers that are usually absent |
@@ -29,6 +29,7 @@ pub mod escaping;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod grpc;
+pub mod hints;
 pub mod internal_headers;
 mod limits;
 pub mod observed;

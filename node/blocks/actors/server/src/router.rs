@@ -221,7 +221,7 @@ impl ActorRouter {
         let types: BTreeSet<_> = types.map(|name| &**name).take(MAX_TYPES_IN_ERROR).collect();
 
         if types.is_empty() {
-            "; no running app hosts actors".into()
+            "; no running app hosts actors. Does the node of the app have --app-port?".into()
         } else {
             format!(
                 "; apps host {}",

@@ -537,9 +537,7 @@ impl Subscriber {
                 .iter()
                 .find(|component| component.name == subscription.pubsub);
             let Some(component) = found else {
-                let advice = "give the app a pub/sub Component of that name, or remove the \
-                              subscription from the app";
-                refused.push(refusal(&subscription.pubsub, &subscription.topic, advice));
+                table.refuse_unknown(subscription, &resources, &already_logged, &mut refused);
                 continue;
             };
             let Some(component) = &self.0.aliases.last_known(component) else {

@@ -21,6 +21,7 @@ use callboard_handler::NodePhase;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc::detail::ErrorDetail;
+use callboard_http::hints;
 use callboard_machine::limits;
 use callboard_proto::dapr::common::ConfigurationItem;
 use callboard_resources::StateComponent;
@@ -260,7 +261,11 @@ fn find_store(api: &ConfigurationApi, store: &str) -> Result<Arc<StateComponent>
                 format!("configuration store {store} not found"),
             )
         };
-        ApiError::new(code, message).with_details(vec![ErrorDetail::Reason(reason, Vec::new())])
+        let stores = resources.configuration_stores.iter();
+        let names = stores.map(|known| known.name.as_str());
+        ApiError::new(code, message)
+            .with_details(vec![ErrorDetail::Reason(reason, Vec::new())])
+            .log_hint(hints::choices("configuration stores", names))
     })
 }
 

@@ -17,6 +17,7 @@ use callboard_actors::api::errors::common_error;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
+use callboard_http::hints;
 use callboard_machine::partition::{ActorOp, CommandRejection};
 use callboard_proto::dapr::runtime::unlock_response::Status;
 use callboard_proto::dapr::runtime::{TryLockRequest, UnlockRequest};
@@ -258,7 +259,7 @@ fn resolve_bucket(
 ) -> Result<ActorKey, ApiError> {
     let resources = api.node.resources.current();
     let Some(component) = resources.locks.iter().find(|lock| lock.name == store) else {
-        return Err(if resources.locks.is_empty() {
+        let error = if resources.locks.is_empty() {
             ApiError::new(
                 ApiCode::LockStoreNotConfigured,
                 "lock store is not configured",
@@ -268,7 +269,9 @@ fn resolve_bucket(
                 ApiCode::LockStoreNotFound,
                 format!("lock store {store} not found"),
             )
-        });
+        };
+        let names = resources.locks.iter().map(|lock| lock.name.as_str());
+        return Err(error.log_hint(hints::choices("lock stores", names)));
     };
 
     for (field, text) in [("ResourceId", resource), ("LockOwner", owner)] {

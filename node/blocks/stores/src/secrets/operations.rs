@@ -2,6 +2,7 @@
 
 use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
+use callboard_http::hints;
 use callboard_resources::{Resources, SecretTexts};
 
 use super::context::SecretApi;
@@ -102,19 +103,24 @@ pub async fn get_all(
 }
 
 fn check_store_exists(resources: &Resources, store: &str) -> Result<(), ApiError> {
-    if resources.secrets.names().next().is_none() {
+    let names = || resources.secrets.names().map(|(name, _)| name);
+    let error = |code, message| {
+        ApiError::new(code, message).log_hint(hints::choices("secret stores", names()))
+    };
+
+    if names().next().is_none() {
         let message = resources
             .secrets
             .with_hint(store, "secret store is not configured");
-        return Err(ApiError::new(ApiCode::SecretStoreNotConfigured, message));
+        return Err(error(ApiCode::SecretStoreNotConfigured, message));
     }
 
-    if !resources.secrets.names().any(|(name, _)| name == store) {
+    if !names().any(|name| name == store) {
         let message = resources.secrets.with_hint(
             store,
             &format!("failed finding secret store with key {store}"),
         );
-        return Err(ApiError::new(ApiCode::SecretStoreNotFound, message));
+        return Err(error(ApiCode::SecretStoreNotFound, message));
     }
     Ok(())
 }

@@ -22,7 +22,7 @@ use chrono_tz::Tz;
 use croner::Cron;
 use croner::parser::{CronParser, Year};
 
-use super::schedule::{last_on_grid, steps_up_to};
+use super::schedule::{TIME_HINT, last_on_grid, steps_up_to};
 use super::{ReminderPlan, data_member, parse_failure_policy};
 
 /// The name prefix of the jobs of cron bindings. Apps cannot use such names.
@@ -124,10 +124,10 @@ pub enum JobScheduleError {
     #[error("the schedule {0:?} is neither @every with a duration, nor a cron expression: {1}")]
     Schedule(String, String),
     /// The due time cannot be parsed, or is out of range.
-    #[error("the due time is neither a time nor a duration")]
+    #[error("the due time is neither a time nor a duration: {TIME_HINT}")]
     DueTime,
     /// The ttl cannot be parsed, or is out of range.
-    #[error("the ttl is neither a time nor a duration")]
+    #[error("the ttl is neither a time nor a duration: {TIME_HINT}")]
     Ttl,
     /// The first run would come after the job has expired.
     #[error("the job would never run: its ttl ends before its first run")]

@@ -95,7 +95,31 @@ impl Error {
     pub fn class(&self) -> ErrorClass {
         ErrorClass::Rejected
     }
+
+    /// Returns what to write instead, if Dapr's text for this error does not say it.
+    pub fn hint(&self) -> Option<&'static str> {
+        match self {
+            Self::ReminderDueTime
+            | Self::ReminderTtl
+            | Self::TimerDueTime(_)
+            | Self::TimerTtl(_) => Some(TIME_HINT),
+            Self::ReminderPeriod(_) | Self::TimerPeriod(_) => Some(
+                "write a duration such as 10s, 24h or P1D, or R5/PT1M for five firings a minute \
+                 apart",
+            ),
+            Self::NothingScheduled => Some("give the reminder a dueTime, a period, or both"),
+            Self::TtlWithoutPeriod => Some("give the reminder a period, or leave out its ttl"),
+            Self::ReminderDueTimeRepeats
+            | Self::TtlBeforeDue
+            | Self::TimerZeroRepetitions
+            | Self::TimerExpired { .. } => None,
+        }
+    }
 }
+
+/// The forms of a due time and of a ttl.
+pub(super) const TIME_HINT: &str =
+    "write a duration such as 10s, 1h30m or P1D, or a time such as 2030-01-31T09:00:00Z";
 
 /// How the firings after the first one follow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

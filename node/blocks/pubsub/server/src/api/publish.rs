@@ -28,6 +28,7 @@ use callboard_handler::idempotency::{CallerKey, is_idempotency_entry};
 use callboard_handler::large_requests::reserve_metadata_copies;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc::detail::ErrorDetail;
+use callboard_http::hints;
 use callboard_http::trace_context::SpanContext;
 use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::idempotency::IdempotencyKey;
@@ -96,7 +97,9 @@ impl<'a> PublishCall<'a> {
             ));
         }
         let resources = api.node.resources.current();
-        let definition = resources.pubsub(pubsub).ok_or_else(|| not_found(pubsub))?;
+        let definition = resources
+            .pubsub(pubsub)
+            .ok_or_else(|| not_found(pubsub, &resources))?;
 
         if topic.is_empty() {
             let message = format!("topic is empty in pubsub {pubsub}");
@@ -606,13 +609,15 @@ impl<'a> PublishCall<'a> {
 }
 
 /// Builds the error for a component that does not exist.
-pub(super) fn not_found(pubsub: &str) -> ApiError {
+pub(super) fn not_found(pubsub: &str, resources: &Resources) -> ApiError {
+    let names = resources.pubsubs.iter().map(|known| known.name.as_str());
     let details = vec![ErrorDetail::Reason("DAPR_PUBSUB_NOT_FOUND", Vec::new())];
     ApiError::new(
         ApiCode::PubsubNotFound,
         format!("pubsub {pubsub} is not found"),
     )
     .with_details(details)
+    .log_hint(hints::choices("pub/sub brokers", names))
 }
 
 fn publish_error(pubsub: &str, topic: &str, message: impl Display) -> ApiError {

@@ -106,8 +106,11 @@ pub async fn subscribe(api: &PubsubApi, body: Body) -> Response<Body> {
 async fn refusal_for(api: &PubsubApi, subscription: &TopicSubscription) -> Option<Response<Body>> {
     let pubsub = &subscription.pubsub;
     let topic = &subscription.topic;
-    let Some(declared) = api.node.resources.current().pubsub(pubsub).cloned() else {
-        return Some(unary::error_response(publish::not_found(pubsub)));
+    let resources = api.node.resources.current();
+    let Some(declared) = resources.pubsub(pubsub).cloned() else {
+        return Some(unary::error_response(publish::not_found(
+            pubsub, &resources,
+        )));
     };
 
     // If the cluster does not respond, the stream opens and waits. The subscriber checks the scopes

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 
 use callboard_base::problems::Problem;
 use callboard_dapr::pubsub::subscription::{TopicSubscription, effective_subscriptions};
+use callboard_http::hints;
 use callboard_pubsub_core::shard::directory::MAX_SUBSCRIPTIONS;
 use callboard_resources::Resources;
 
@@ -27,7 +28,7 @@ pub(super) struct SubscriptionTable {
     /// The subscriptions that take precedence among the files and the app's list, followed by the
     /// streams.
     pub(super) listed: Vec<Arc<TopicSubscription>>,
-    /// The subscriptions that a scope forbids. They have been logged.
+    /// The subscriptions without a component, or that a scope forbids. They have been logged.
     pub(super) forbidden: Vec<Arc<TopicSubscription>>,
     /// The subscriptions whose component exists and allows them.
     pub(super) served: Vec<ServedSubscription>,
@@ -65,6 +66,30 @@ impl SubscriptionTable {
             .map(|subscription| (subscription, None))
             .chain(from_streams)
             .collect()
+    }
+
+    /// Refuses a subscription whose component does not exist, and logs that unless it is in
+    /// `already_logged`.
+    pub(super) fn refuse_unknown(
+        &mut self,
+        subscription: Arc<TopicSubscription>,
+        resources: &Resources,
+        already_logged: &[Arc<TopicSubscription>],
+        refused: &mut Vec<Problem>,
+    ) {
+        let (pubsub, topic) = (&subscription.pubsub, &subscription.topic);
+        if !already_logged.contains(&subscription) {
+            let names = resources.pubsubs.iter().map(|known| known.name.as_str());
+            tracing::warn!(
+                "the subscription to the topic {topic:?} of {pubsub:?} gets no events: {}",
+                hints::choices("pub/sub brokers", names)
+            );
+        }
+
+        let advice = "give the app a pub/sub Component of that name, or remove the subscription \
+                      from the app";
+        refused.push(refusal(pubsub, topic, advice));
+        self.forbidden.push(subscription);
     }
 
     /// Refuses a subscription that a scope forbids, and logs that unless it is in `already_logged`.

@@ -14,6 +14,7 @@ use callboard_config::FORWARDING_HINT;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc;
 use callboard_http::grpc::detail::ErrorDetail;
+use callboard_http::hints;
 use callboard_machine::limits;
 use callboard_machine::partition::CommandRejection;
 use callboard_resources::StateComponent;
@@ -127,7 +128,10 @@ pub fn find_store(api: &StateApi, name: &str) -> Result<Arc<StateComponent>, Api
             (ApiCode::StateStoreNotFound, "DAPR_STATE_NOT_FOUND", "found")
         };
         let message = format!("state store {name} is not {status}");
-        ApiError::new(code, message).with_details(vec![ErrorDetail::Reason(reason, Vec::new())])
+        let names = resources.stores.iter().map(|store| store.name.as_str());
+        ApiError::new(code, message)
+            .with_details(vec![ErrorDetail::Reason(reason, Vec::new())])
+            .log_hint(hints::choices("state stores", names))
     })
 }
 

@@ -8,6 +8,7 @@ use std::fmt::Display;
 
 use callboard_actors_core::mailbox::TurnRefusal;
 use callboard_app::CallbackRefusal;
+use callboard_dapr::reminder::schedule;
 use callboard_handler::idempotency;
 use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER};
 use callboard_machine::partition::CommandRejection;
@@ -66,6 +67,14 @@ impl EndpointErrors {
     /// Returns an error with the endpoint's own code.
     pub fn error(self, reason: impl Display) -> ApiError {
         ApiError::new(self.code, format!("{}: {reason}", self.prefix))
+    }
+
+    /// Returns the error for an invalid schedule, and logs how to write a valid one.
+    pub(crate) fn schedule_error(self, error: &schedule::Error) -> ApiError {
+        match error.hint() {
+            Some(hint) => self.error(error).log_hint(hint),
+            None => self.error(error),
+        }
     }
 
     /// Converts `error` to the common API error if there is one, and otherwise to the endpoint's

@@ -42,7 +42,7 @@ pub async fn put(
     let now = clock::wall();
     let plan = request
         .plan(now)
-        .map_err(|error| errors::PUT_REMINDER.error(error))?;
+        .map_err(|error| errors::PUT_REMINDER.schedule_error(&error))?;
 
     let result = api
         .actors

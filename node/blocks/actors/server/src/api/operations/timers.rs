@@ -1,7 +1,7 @@
 //! The operations on timers. As in Dapr, they are possible only for types that this node's app
 //! hosts.
 
-use callboard_actors_core::timer::TimerRequest;
+use callboard_actors_core::timer::{self, TimerRequest};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_types::ActorKey;
 use callboard_util::parse::names;
@@ -31,7 +31,10 @@ pub async fn put(
         .map_err(|error| errors::PUT_TIMER.error(error))?;
     api.actors
         .put_timer(actor, name, request)
-        .map_err(|error| errors::PUT_TIMER.error(error))
+        .map_err(|error| match error {
+            timer::Error::Schedule(error) => errors::PUT_TIMER.schedule_error(&error),
+            timer::Error::Full { .. } => errors::PUT_TIMER.error(error),
+        })
 }
 
 /// Deletes a timer. Refuses a handler whose turn the node has stopped waiting for, because it could

@@ -96,14 +96,15 @@ fn retain_failed<T>(pending: &mut Vec<(usize, T)>, unstored: &mut [UnstoredEvent
 
 #[cfg(test)]
 mod tests {
+    use callboard_http::error::ApiError;
+
     use super::*;
-    use crate::api::publish::not_found;
 
     #[test]
     fn an_attempt_repeats_only_the_failed_events_and_names_them_by_their_place_in_the_request() {
         let failed = |indexes: &[usize]| UnstoredEvents {
             indexes: indexes.to_vec(),
-            error: not_found("p"),
+            error: ApiError::bad_request("any error"),
         };
         let mut open: Vec<_> = "abcde".chars().enumerate().collect();
         retain_failed(&mut open, &mut [failed(&[4]), failed(&[1, 3])]);
