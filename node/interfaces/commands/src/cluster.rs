@@ -11,6 +11,7 @@ use callboard_admin::data::{RemindersAnswer, StateResponse, StoredActorLine};
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{GetState, ListActors, ListNodes, ListReminders};
 use callboard_cluster::import_mark;
+use callboard_util::human;
 use clap::Args;
 use clap::error::ErrorKind;
 use http::StatusCode;
@@ -252,7 +253,7 @@ pub async fn reminders(
 /// `out` cannot be written.
 pub fn show_reminders(listing: RemindersAnswer, out: &mut impl Write) -> io::Result<()> {
     let rows = listing.reminders.into_iter().map(|row| {
-        let period = strip_zero_units(&row.period);
+        let period = human::period(&row.period);
         let occurrence = row.occurrence.to_string();
         [
             row.namespace,
@@ -317,32 +318,6 @@ pub fn show_reminders(listing: RemindersAnswer, out: &mut impl Write) -> io::Res
         }
     }
     Ok(())
-}
-
-/// Removes the units that are zero from a duration such as `0h0m5s0ms0μs`. Other texts do not
-/// change.
-fn strip_zero_units(period: &str) -> String {
-    if !period.ends_with("μs") {
-        return period.to_owned();
-    }
-
-    let mut rest = period;
-    let mut stripped = String::new();
-    while let Some(unit_start) = rest.find(|c: char| !c.is_ascii_digit()) {
-        let end = rest[unit_start..]
-            .find(|c: char| c.is_ascii_digit())
-            .map_or(rest.len(), |next| unit_start + next);
-        if &rest[..unit_start] != "0" {
-            stripped.push_str(&rest[..end]);
-        }
-        rest = &rest[end..];
-    }
-
-    if stripped.is_empty() {
-        period.to_owned()
-    } else {
-        stripped
-    }
 }
 
 pub async fn state_get(
@@ -566,17 +541,5 @@ mod tests {
             "\n"
         );
         assert_eq!(export(row).unwrap().0, row);
-    }
-
-    #[test]
-    fn a_period_is_shown_without_its_zeros() {
-        for (period, shown) in [
-            ("0h0m5s0ms0μs", "5s"),
-            ("1h30m0s0ms0μs", "1h30m"),
-            ("0h0m0s0ms0μs", "0h0m0s0ms0μs"),
-            ("0 0 * * *", "0 0 * * *"),
-        ] {
-            assert_eq!(strip_zero_units(period), shown);
-        }
     }
 }

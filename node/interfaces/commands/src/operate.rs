@@ -380,8 +380,9 @@ fn status_lines(status: &StatusAnswer) -> Vec<String> {
              {gateways}{enrolment}"
         ),
         format!(
-            "Partitions  {}, {owned} with an owner; {moves} groups moving{splits}",
-            partitions.total
+            "Partitions  {}, {owned} with an owner; {} moving{splits}",
+            partitions.total,
+            human::pluralize(moves, "group", "groups")
         ),
         format!(
             "Links       {}",

@@ -233,10 +233,14 @@ async fn list(
 
     let row = |proxy: DeployedProxyRow| {
         let state = proxy.error.unwrap_or_else(|| "served".to_owned());
+        let revision = match proxy.kind.as_str() {
+            "route" => "-".to_owned(),
+            _ => proxy.revision.to_string(),
+        };
         vec![
             proxy.name,
             proxy.kind,
-            proxy.revision.to_string(),
+            revision,
             proxy.environment,
             proxy.paths.join(" "),
             state,

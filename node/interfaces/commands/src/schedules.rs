@@ -9,6 +9,7 @@ use callboard_admin::client::AdminClient;
 use callboard_admin::data::ScheduleChanges;
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{DeleteReminders, FireReminders, ListDroppedFirings, ListJobs};
+use callboard_util::human;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -243,7 +244,7 @@ async fn list_jobs(
             app,
             row.name,
             row.due,
-            row.period,
+            human::period(&row.period),
             row.occurrence.to_string(),
             row.dropped.to_string(),
         ]

@@ -54,6 +54,32 @@ pub fn seconds(seconds: u64) -> String {
     }
 }
 
+/// Formats the period of a reminder. The Python SDK writes `0h0m5s0ms0μs`, which becomes `5s`.
+/// Other texts do not change.
+pub fn period(period: &str) -> String {
+    if !period.ends_with("μs") {
+        return period.to_owned();
+    }
+
+    let mut rest = period;
+    let mut stripped = String::new();
+    while let Some(unit_start) = rest.find(|c: char| !c.is_ascii_digit()) {
+        let end = rest[unit_start..]
+            .find(|c: char| c.is_ascii_digit())
+            .map_or(rest.len(), |next| unit_start + next);
+        if &rest[..unit_start] != "0" {
+            stripped.push_str(&rest[..end]);
+        }
+        rest = &rest[end..];
+    }
+
+    if stripped.is_empty() {
+        period.to_owned()
+    } else {
+        stripped
+    }
+}
+
 /// Formats a number of bytes: `12 B`, `3.0 MiB`, `40 GiB`.
 pub fn size(bytes: u64) -> String {
     let units = [("GiB", 1_u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
@@ -152,5 +178,17 @@ mod tests {
             ["", "äö", "äöü"].map(|text| ellipsize(text, 2)),
             ["", "äö", "äö\u{2026}"]
         );
+    }
+
+    #[test]
+    fn a_period_is_shown_without_its_zeros() {
+        for (text, shown) in [
+            ("0h0m5s0ms0μs", "5s"),
+            ("1h30m0s0ms0μs", "1h30m"),
+            ("0h0m0s0ms0μs", "0h0m0s0ms0μs"),
+            ("0 0 * * *", "0 0 * * *"),
+        ] {
+            assert_eq!(period(text), shown);
+        }
     }
 }

@@ -27,6 +27,9 @@ use crate::target::open_callbacks::OpenCallbacks;
 use crate::target::tls::TlsSettings;
 use crate::target::{HttpConnection, TargetConnection, TargetUrl};
 
+/// The proxy of a route is named with this prefix and its path. No bundle has a space in its name.
+pub const ROUTE_NAME_PREFIX: &str = "route ";
+
 /// An endpoint of a proxy that is deployed.
 #[derive(Debug, Clone)]
 pub struct RoutedEndpoint {
@@ -367,7 +370,7 @@ pub fn compile_route(
         return Err(invalid(errors.join("; ")));
     };
 
-    proxy.name = format!("route {path}");
+    proxy.name = format!("{ROUTE_NAME_PREFIX}{path}");
     let target = RouteDestination::Endpoint(Arc::new(target));
     for endpoint in &mut proxy.endpoints {
         endpoint.host = (!host.is_empty()).then(|| host.clone());

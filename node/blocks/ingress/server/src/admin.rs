@@ -13,6 +13,7 @@ use callboard_admin::cluster::{
 use callboard_admin::requests::{ListProxies, SetEnvironment, TraceProxy};
 use callboard_cluster_core::OperatorRole;
 use callboard_http::error::{ApiCode, ApiError};
+use callboard_ingress_core::routing::ROUTE_NAME_PREFIX;
 use callboard_network::peer::{PeerFailure, PeerHandlers};
 use callboard_network::queries::NodeQueryClient;
 use callboard_types::NodeId;
@@ -162,11 +163,23 @@ fn local_proxies(ingress: &Ingress, port: Option<u16>) -> ProxiesAnswer {
         environment
     };
 
+    let routes = served.table.proxies().filter_map(|proxy| {
+        let path = proxy.name.strip_prefix(ROUTE_NAME_PREFIX)?;
+        Some(DeployedProxyRow {
+            name: path.to_owned(),
+            kind: "route".to_owned(),
+            revision: 0,
+            environment: environment.to_owned(),
+            paths: vec![path.to_owned()],
+            error: None,
+        })
+    });
+
     ProxiesAnswer {
         ingress: None,
         port,
         environment: environment.to_owned(),
-        proxies: deployed.collect(),
+        proxies: deployed.chain(routes).collect(),
     }
 }
 

@@ -16,19 +16,19 @@ pub struct ProxiesAnswer {
     pub port: Option<u16>,
     /// The environment of the queried node.
     pub environment: String,
-    /// The deployed bundles.
+    /// The deployed bundles, and then the routes.
     pub proxies: Vec<DeployedProxyRow>,
 }
 
-/// A deployed bundle.
+/// A deployed bundle, or a route.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct DeployedProxyRow {
-    /// The name of the bundle.
+    /// The name of the bundle, or the path of the route.
     pub name: String,
-    /// `proxy` or `sharedflow`.
+    /// `proxy`, `sharedflow` or `route`.
     pub kind: String,
-    /// The revision that is deployed.
+    /// The revision that is deployed. 0 for a route.
     pub revision: u32,
     /// The environment to which it is deployed.
     pub environment: String,

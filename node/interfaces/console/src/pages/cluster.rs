@@ -159,7 +159,12 @@ fn render_ring(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
         .iter()
         .map(|group| ring_sector(group, colours))
         .collect();
-    ring(&sectors, "partitions").within("padded")
+    let caption = if sectors.len() == 1 {
+        "partition"
+    } else {
+        "partitions"
+    };
+    ring(&sectors, caption).within("padded")
 }
 
 /// Builds a partition's sector, with one band for the owner and one for each other replica.

@@ -1,5 +1,5 @@
-//! The console's pages for the API proxies that this node's HTTP ingress serves, and for the trace
-//! of one request through a proxy.
+//! The console's pages for the routes and API proxies that this node's HTTP ingress serves, and for
+//! the trace of one request through a proxy.
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ProxiesAnswer, ProxyTraceAnswer, ProxyTraceVariable};
@@ -40,19 +40,24 @@ fn proxy_table(response: &ProxiesAnswer) -> Markup {
     let mut table = DataTable::new(&["Name", "Base paths", ">Revision", "*State", ">"]);
     for proxy in &response.proxies {
         let is_proxy = proxy.kind == "proxy";
+        let (kind, revision) = match proxy.kind.as_str() {
+            "route" => ("route", dash()),
+            "sharedflow" => ("shared flow", plain(proxy.revision)),
+            _ => ("", plain(proxy.revision)),
+        };
         let state = match &proxy.error {
             Some(error) => badge(Tone::Bad, "has a mistake").note(error),
             None => badge(Tone::Good, "deployed"),
         };
         let trace = url("/proxy", &[("name", proxy.name.as_str())]);
         let cells = [
-            inline("strong", &proxy.name).note(if is_proxy { "" } else { "shared flow" }),
+            inline("strong", &proxy.name).note(kind),
             if proxy.paths.is_empty() {
                 dash()
             } else {
                 inline("mono", proxy.paths.join(", "))
             },
-            plain(proxy.revision),
+            revision,
             state,
             if is_proxy && !proxy.paths.is_empty() {
                 link("button", "Trace", trace)
@@ -64,8 +69,8 @@ fn proxy_table(response: &ProxiesAnswer) -> Markup {
     }
 
     table.render_or_placeholder(
-        "This node serves no proxy",
-        "To learn how to deploy one, run: callboard help ingress",
+        "This node serves no route or proxy",
+        "To learn how to add one, run: callboard help ingress",
     )
 }
 

@@ -183,7 +183,7 @@ pub fn period_cell(period: &str) -> Markup {
     if period.is_empty() {
         inline("dim", "once")
     } else {
-        inline("mono", period)
+        inline("mono", human::period(period))
     }
 }
 
