@@ -76,7 +76,7 @@ chart: ## the Helm chart as an archive, in the target folder's packages/
 check-version push-image publish:
 	@.ci/release $@
 
-sdk: PAIRS := console:: own:: blocks:: deadlocks:: orphans:: events::of_python:: workflows::of_python:: registry:: ingress:: oauth:: rehearsal::short
+sdk: PAIRS := console:: own:: projects::of_python blocks:: deadlocks:: orphans:: events::of_python:: workflows::of_python:: registry:: ingress:: oauth:: rehearsal::short
 sdk: conversations ## published packages, unmodified: each actor host with the client of its own package, and clients of registries
 sdk-all: conversations ## every actor host with every client, plain HTTP among them
 

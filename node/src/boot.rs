@@ -186,7 +186,12 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     node.tasks().spawn(
         TaskKind::Work,
         "ready",
-        announce_when_ready(node.clone(), announcer.clone(), started_at),
+        announce_when_ready(
+            node.clone(),
+            servers.are_cron_jobs_checked.clone(),
+            announcer.clone(),
+            started_at,
+        ),
     );
     redis_warning::start(&node, data.path());
     lone_sidecar::start(&node);

@@ -12,7 +12,8 @@
 //! - Help and errors: `help`, `command_groups`, `markdown`, `report` and `usage_errors`.
 //! - The log: `logging`, `dapr_lines` (Dapr's format), and `log_plan` and `logs` (the files of
 //!   `run -f`).
-//! - Other commands: `check`, `wait`, `run_file` (several apps at once), `compose` and `kubernetes`.
+//! - Other commands: `check`, `wait`, `run_file` (several apps at once), `testing`,
+//!   `new_project`, `reset`, `compose` and `kubernetes`.
 
 mod app_id;
 mod backup_flags;
@@ -33,13 +34,16 @@ mod log_plan;
 mod logging;
 mod logs;
 mod markdown;
+mod new_project;
 mod port_flags;
 mod registry_flags;
 mod report;
+mod reset;
 mod resolve;
 pub(crate) mod run_file;
 mod secret_flags;
 mod startup;
+mod testing;
 mod threads;
 mod usage_errors;
 mod wait;
@@ -62,7 +66,7 @@ use callboard_os::app_process::AppOutput;
 use callboard_os::env::ProcessEnv;
 use callboard_os::program_name::ProgramName;
 use callboard_os::shell::quote;
-use callboard_os::{app_process, signals, supervisor};
+use callboard_os::{app_process, signals, supervisor, terminal};
 use command::{CliAction, ParseStop};
 use report::{EXIT_USAGE, report};
 use startup::{prepare, resolve_launch, unix_seconds};
@@ -110,10 +114,15 @@ pub fn main() -> ExitCode {
         }
         Err(ParseStop::Usage(errors)) => Err(errors.into()),
     };
+    terminal::restore_mode();
     ExitCode::from(result.unwrap_or_else(|error| report(&error, None)))
 }
 
 fn perform(action: CliAction, env: &ProcessEnv, program: ProgramName) -> anyhow::Result<u8> {
+    if matches!(action, CliAction::Run(_) | CliAction::Client(_)) {
+        callboard_os::testing::follow_clock()?;
+    }
+
     match action {
         CliAction::Run(run) => run_node_command(run, env, program),
         CliAction::RunMany(args) => {
@@ -124,6 +133,17 @@ fn perform(action: CliAction, env: &ProcessEnv, program: ProgramName) -> anyhow:
                 run_file::run(&args, program, shutdown.clone()),
             )
         }
+        CliAction::Test(args) => {
+            // Until the signals are watched, they kill the process. An interrupted test must not
+            // look as if it had passed.
+            let shutdown = ShutdownSignal::default();
+            threads::command_runtime(env)?.block_on(async {
+                let _signals = signals::watch(&shutdown)?;
+                run_unless_forced(&shutdown, testing::run(&args, &shutdown)).await
+            })
+        }
+        CliAction::New(args) => perform(CliAction::Print(new_project::run(&args)?), env, program),
+        CliAction::Reset(args) => reset::run(&args, env),
         CliAction::Injector(args) => {
             let shutdown = ShutdownSignal::default();
             run_until_signal(env, &shutdown, kubernetes::injector::run(args, &shutdown))
@@ -329,6 +349,7 @@ fn exec_bench(args: &[OsString]) -> anyhow::Error {
 /// of this program are dropped by now, or need no drop.
 fn exit_process(code: u8) -> ! {
     let _ = std::io::stdout().flush();
+    terminal::restore_mode();
     signal_hook::low_level::exit(i32::from(code))
 }
 

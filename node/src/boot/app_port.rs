@@ -1,5 +1,5 @@
-//! Catches a wrong `--app-port`: refuses a port that an ephemeral run and a node with real data
-//! would share, and tells the user where the app really listens.
+//! Catches a wrong or missing `--app-port`: refuses a port that an ephemeral run and a node with
+//! real data would share, and tells the user where the app really listens.
 //!
 //! The latter works only for an app that the node has started, because the node must know its
 //! process group.
@@ -13,10 +13,13 @@ use callboard_app::AppChannel;
 use callboard_base::blocking::spawn_blocking;
 use callboard_config::{AppConfig, Config, DataDir};
 use callboard_os::discovery::{NodeRegistry, RunningNode};
-use callboard_os::port_holder;
+use callboard_os::{port_holder, testing};
 
 /// Most apps listen within this time.
 const TYPICAL_START_TIME: Duration = Duration::from_secs(5);
+/// How often, and at which interval, an app without `--app-port` is checked.
+const MISSING_PORT_CHECKS: u32 = 15;
+const MISSING_PORT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns when the app has been reached on `port`, or once the log says where it listens instead.
 pub async fn watch(app: AppChannel, port: u16, process_group: i32) {
@@ -33,7 +36,31 @@ pub async fn watch(app: AppChannel, port: u16, process_group: i32) {
         if !view.borrow().port_open
             && let Some(hint) = port_hint(port, &listening)
         {
-            tracing::warn!("the app does not answer on port {port} (--app-port): {hint}");
+            if testing::is_member() {
+                tracing::warn!(
+                    "the app does not answer on port {port}: in a test it must listen on the port \
+                     in APP_PORT. If it cannot, add --fixed-app-ports for a run file, or --app-port"
+                );
+            } else {
+                tracing::warn!("the app does not answer on port {port} (--app-port): {hint}");
+            }
+            return;
+        }
+    }
+}
+
+/// Warns if an app without `--app-port` opens a port soon after its start.
+pub async fn watch_missing(process_group: i32) {
+    for _ in 0..MISSING_PORT_CHECKS {
+        tokio::time::sleep(MISSING_PORT_INTERVAL).await;
+        let listening = spawn_blocking(move || port_holder::listening_addresses(process_group))
+            .await
+            .unwrap_or_default();
+
+        if let Some(hint) = port_hint(0, &listening) {
+            tracing::warn!(
+                "without --app-port, the node sends the app no requests, although {hint}"
+            );
             return;
         }
     }
@@ -73,7 +100,7 @@ pub fn check_isolation(config: &Config) -> anyhow::Result<()> {
     };
     let port = address.port();
 
-    for other in NodeRegistry::for_current_user()
+    for other in NodeRegistry::outside_tests()
         .running()
         .iter()
         .filter(|node| node.app_port == Some(port))

@@ -6,7 +6,9 @@ use std::time::Duration;
 use callboard_api::NodeContext;
 use callboard_base::clock;
 use callboard_handler::NodePhase;
+use callboard_os::testing;
 use callboard_util::Instant;
+use tokio::sync::watch;
 
 use super::announcer::StartupAnnouncer;
 
@@ -33,6 +35,7 @@ pub async fn warn_when_late<T>(dependency: &str, waiting: impl Future<Output = T
 /// an app waits for the partitions only.
 pub async fn announce_when_ready(
     node: Arc<NodeContext>,
+    mut are_cron_jobs_checked: watch::Receiver<bool>,
     announcer: StartupAnnouncer,
     started_at: Instant,
 ) {
@@ -57,6 +60,11 @@ pub async fn announce_when_ready(
             () = node.tasks().stopping() => return,
             reached = app.wait_for(|view| view.config_read) => if reached.is_err() { return },
         }
+    }
+
+    // A test may move the clock at once, and expects the ticks of all the time that it skips.
+    if testing::is_member() {
+        let _ = are_cron_jobs_checked.wait_for(|checked| *checked).await;
     }
 
     // An event that is published from here on reaches the subscriptions of this app.

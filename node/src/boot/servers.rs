@@ -29,6 +29,7 @@ use callboard_telemetry::metrics::{Metrics, MetricsPort};
 use http::header::{ACCEPT_LANGUAGE, HOST, LOCATION};
 use http::{HeaderValue, Method, Request, StatusCode};
 use hyper::body::Incoming;
+use tokio::sync::watch;
 
 use super::engine_ports::EngineListeners;
 use super::ingress::IngressTargets;
@@ -39,6 +40,8 @@ pub struct RunningServers {
     pub servers: Vec<HttpServer>,
     /// The requests that came in through the servers of the API.
     pub admission: Arc<RequestAdmission>,
+    /// Whether the jobs of the app's cron bindings have been checked: see [`start_ticks`].
+    pub are_cron_jobs_checked: watch::Receiver<bool>,
     /// Dropping these removes the files of the unix sockets.
     _sockets: Vec<UnixSocket>,
 }
@@ -61,7 +64,7 @@ impl RunningServers {
         let config = &node.config;
         let invoker = wiring::start_invoker(node)?;
         invoker.metrics().register(&metrics);
-        let bindings = start_bindings(node, &invoker, &metrics);
+        let (bindings, are_cron_jobs_checked) = start_bindings(node, &invoker, &metrics);
         let apis = Arc::new(DaprApis::new(node, &invoker, bindings)?);
         node_metrics::register(&metrics, node, &apis);
 
@@ -198,6 +201,7 @@ impl RunningServers {
         Ok(Self {
             servers,
             admission,
+            are_cron_jobs_checked,
             _sockets: sockets,
         })
     }
@@ -242,7 +246,7 @@ fn start_bindings(
     node: &Arc<NodeContext>,
     invoker: &ServiceInvoker,
     metrics: &Metrics,
-) -> Arc<OutputBindings> {
+) -> (Arc<OutputBindings>, watch::Receiver<bool>) {
     let config = &node.config;
     let binding_metrics = BindingMetrics::register(&config.metrics, &config.namespace, metrics);
     let bindings = Arc::new(OutputBindings::new(
@@ -251,7 +255,7 @@ fn start_bindings(
         binding_metrics,
     ));
 
-    start_ticks(
+    let are_jobs_checked = start_ticks(
         config,
         node.app(),
         &node.blocks.actors,
@@ -259,7 +263,7 @@ fn start_bindings(
         node.shutdown(),
         bindings.clone(),
     );
-    bindings
+    (bindings, are_jobs_checked)
 }
 
 /// Builds the cross-site rules for the ports of the API, the registry and the app endpoint.

@@ -24,6 +24,9 @@ use clap_complete::Shell;
 use super::flags::{self, FlagValues};
 use super::kubernetes::injector::InjectorArgs;
 use super::kubernetes::provisioner::ProvisionerArgs;
+use super::new_project::NewArgs;
+use super::reset::ResetArgs;
+use super::testing::{self, TestArgs};
 use super::usage_errors::UsageErrors;
 use super::{command_groups, help, run_file};
 
@@ -55,6 +58,10 @@ enum CommonCommand {
     },
     /// Print a script that completes commands in a shell
     Completion { shell: Shell },
+    /// Write a small project with an actor and a test, in Python, JavaScript or Go
+    New(NewArgs),
+    /// Delete the data that a project has on this machine; asks first
+    Reset(ResetArgs),
     /// Print an override file that runs a Dapr project of Docker Compose on Callboard
     Compose(ComposeArgs),
     /// Serve the webhook that adds a node to pods in Kubernetes; the Helm chart starts it
@@ -85,6 +92,12 @@ pub enum CliAction {
     Run(RunCommand),
     /// `run -f`: start several apps, each with its own node.
     RunMany(run_file::RunFileArgs),
+    /// Run a user's tests against a temporary cluster.
+    Test(TestArgs),
+    /// Write a project.
+    New(NewArgs),
+    /// Delete the local data of a project.
+    Reset(ResetArgs),
     /// A command that talks to a running node or to the registry of this machine.
     Client(ClientCommand),
     /// Print an override file for Docker Compose.
@@ -196,6 +209,9 @@ fn subcommand_action(
             Some(_) | None => Ok(run_action(matches, errors, ignored)),
         },
         Some(_) if !errors.is_empty() => Err(ParseStop::Usage(errors)),
+        Some(("test", matches)) => TestArgs::from_matches(matches)
+            .map(CliAction::Test)
+            .map_err(ParseStop::Clap),
         Some(("bench", matches)) => Ok(CliAction::Bench(
             matches
                 .get_many("words")
@@ -217,6 +233,8 @@ fn subcommand_action(
                 CommonCommand::Completion { shell } => {
                     Ok(CliAction::Print(completion(program, shell)))
                 }
+                CommonCommand::New(args) => Ok(CliAction::New(args)),
+                CommonCommand::Reset(args) => Ok(CliAction::Reset(args)),
                 CommonCommand::Compose(args) => Ok(CliAction::Compose(args)),
                 CommonCommand::Injector(args) => Ok(CliAction::Injector(args)),
                 CommonCommand::Provisioner(args) => Ok(CliAction::Provisioner(args)),
@@ -511,6 +529,7 @@ const ABOUT: &str = env!("CARGO_PKG_DESCRIPTION");
 
 const EXAMPLES: &str = "
 Examples:
+  callboard new shop                                              a small project with a test
   callboard run --app-id shop --app-port 8080 -- python app.py    start an app with a node beside it
   callboard run --app-id shop --app-port 8080                     a node for an app started elsewhere
   callboard invoke --app-id shop --method orders --data '{\"id\":1}'
@@ -529,7 +548,7 @@ fn with_subcommands(name: &'static str, run: Command) -> Command {
         .subcommand_required(true)
         .arg_required_else_help(true)
         .max_term_width(MAX_WIDTH);
-    CommonCommand::augment_subcommands(command.subcommand(run))
+    CommonCommand::augment_subcommands(command.subcommand(run).subcommand(testing::grammar()))
 }
 
 fn callboard_run() -> Command {

@@ -5,6 +5,7 @@ use clap::Command;
 
 /// Each heading with its commands, in the order of the help text.
 pub const GROUPS: &[(&str, &[&str])] = &[
+    ("Develop an app", &["new", "test", "reset"]),
     (
         "Run and call apps",
         &[

@@ -52,7 +52,7 @@ impl DaprLines {
 
     /// Adds the fields that every line has, and formats the line.
     fn line(&self, mut line: Map<String, Value>, level: &str, scope: &str) -> String {
-        let time = DateTime::from_timestamp_micros(clock::wall().as_micros()).unwrap_or_default();
+        let time = DateTime::from_timestamp_micros(clock::system().as_micros()).unwrap_or_default();
         // These are inserted after the event's own fields, so that those cannot replace them.
         for (name, text) in [
             ("time", &*time.to_rfc3339_opts(SecondsFormat::Micros, true)),

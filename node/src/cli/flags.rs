@@ -222,6 +222,14 @@ impl FlagValues {
         self.values.entry(name).or_default().push(value.into());
     }
 
+    /// Returns the values as arguments of the form `--name=value`.
+    pub fn to_args(&self) -> Vec<String> {
+        self.values
+            .iter()
+            .flat_map(|(name, values)| values.iter().map(move |value| format!("--{name}={value}")))
+            .collect()
+    }
+
     /// Adds the environment's value for each flag that is absent.
     pub fn fill_from_env(&mut self, env: &callboard_os::env::ProcessEnv) {
         for flag in FLAGS {
@@ -268,6 +276,11 @@ pub fn augment(command: Command) -> Command {
         .args(FLAGS.iter().map(FlagSpec::to_arg))
         .after_help(summary)
         .after_long_help(ENV_HELP)
+}
+
+/// Adds the flags of a node to a command that passes them on, and does not show them in its help.
+pub fn augment_hidden(command: Command) -> Command {
+    command.args(FLAGS.iter().map(|flag| flag.to_arg().hide(true)))
 }
 
 /// Renders the end of `-h`. Clap would print each flag under the heading of its group, and that

@@ -32,6 +32,8 @@ macro_rules! topics {
 /// The topics, in the order in which a new user needs them.
 const TOPICS: &[Topic] = topics! {
     "apps": "Connect an app: with an SDK or without, in containers, with `dapr` command lines",
+    "testing": "Test an app against a temporary cluster, and move its clock",
+    "debugging": "Breakpoints, hints in the log, and how to start again with no data",
     "web-console": "See what the cluster does in a browser, and who gets in",
     "guarantees": "What is promised, what a crash does to a call, and all limits",
     "turns": "Handlers that outlive their node, and which writes belong to a turn",

@@ -7,12 +7,15 @@
 //! default ports on the loopback address, or free ones if they are taken.
 //!
 //! `app_flags`, `forward_flags`, `log_flags` and `store_flags` read the flags of their topics.
+//! `testing_flags` has the rules for a node of `callboard test`.
 
 mod app_flags;
 mod forward_flags;
 mod log_flags;
 mod store_flags;
+mod testing_flags;
 
+use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -107,10 +110,23 @@ pub fn resolve_lenient(
     program: ProgramName,
     command: Option<app_process::AppCommand>,
 ) -> (NodeLaunch, UsageErrors) {
-    flags.fill_from_env(env);
-    let mut reader = FlagReader::new(&flags, env, program);
-    let launch = read_launch(&mut reader, command);
-    (launch, reader.errors)
+    let is_test = testing_flags::is_test(env);
+    let mut errors = UsageErrors::default();
+    let mut env = Cow::Borrowed(env);
+    if is_test {
+        errors = testing_flags::restrict(&mut flags);
+        env = Cow::Owned(testing_flags::without_cluster_variables(&env));
+    }
+
+    flags.fill_from_env(&env);
+    let mut reader = FlagReader::new(&flags, &env, program);
+    let mut launch = read_launch(&mut reader, command);
+    if is_test {
+        testing_flags::use_free_ports(&mut launch.config);
+    }
+
+    errors.extend(reader.errors);
+    (launch, errors)
 }
 
 /// Reads all flags. Errors are reported in the order in which the flags are read.

@@ -24,21 +24,21 @@ use anyhow::Context;
 use callboard_base::compute::child::this_binary;
 use callboard_base::tasks::ShutdownSignal;
 use callboard_os::app_process;
-use callboard_os::app_process::AppOutput;
+use callboard_os::app_process::{AppCommand, AppOutput};
 use callboard_os::discovery::NodeRegistry;
 use callboard_os::program_name::ProgramName;
 use clap::{Arg, ArgMatches, Command};
-use parse::{read, resolve_file};
-use start::AppStart;
+use parse::resolve_file;
 use tokio::task::JoinSet;
 
 use super::flags::{self, FlagGroup, FlagSpec};
 use super::usage_errors::UsageErrors;
 
-pub use parse::{MAX_APPS, parse_apps};
+pub use parse::{MAX_APPS, find_in_project, parse_apps, read};
+pub use start::AppStart;
 
 /// How long each node may drain. The node's own limit is shorter.
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+pub const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// If the binary is called `dapr`, each of these flags that the file does not set gets a free port.
 const PORT_FLAGS: &[&str] = &[
     "dapr-http-port",
@@ -128,6 +128,18 @@ impl RunFileArgs {
             refused,
         })
     }
+
+    /// Returns the flags that the node of `app` gets besides those of its entry.
+    fn node_flags(&self, app: &RunFileApp) -> Vec<String> {
+        let file = resolve_file(&self.file);
+        let file = file.canonicalize().unwrap_or(file);
+        let mut flags = vec![
+            format!("--log-folder={}", app.log_directory().display()),
+            format!("--run-template-path={}", file.display()),
+        ];
+        flags.extend(self.forwarded.iter().chain(&self.check).cloned());
+        flags
+    }
 }
 
 /// One app of the file as a command line for `run`.
@@ -138,8 +150,10 @@ pub struct RunFileApp {
     /// The flags of `run`, each as one word that begins with `--`.
     pub flags: Vec<String>,
     command: Vec<String>,
-    dir: PathBuf,
-    env: BTreeMap<String, String>,
+    /// The working directory of the node and the app.
+    pub dir: PathBuf,
+    /// The variables of the node and the app.
+    pub env: BTreeMap<String, String>,
     /// Fields without a flag.
     unknown_fields: Vec<String>,
 }
@@ -199,8 +213,9 @@ pub async fn run(
         if program == ProgramName::Dapr {
             app.use_free_ports();
         }
+        app.flags.extend(args.node_flags(&app));
         let mut start = AppStart::new(&app, &registry);
-        let node = app.start(args)?;
+        let node = app.start(&app.node_command(AppOutput::Inherited))?;
 
         let stop = shutdown.graceful.clone();
         let ended = start.ended.clone();
@@ -249,46 +264,70 @@ fn print_line(line: &str) {
 }
 
 impl RunFileApp {
+    /// Creates an entry for the working directory, whose program is a shell command, if any.
+    pub fn from_shell(app_id: &str, command: Option<&str>) -> Self {
+        let command = command.map(|command| ["sh", "-c", command].map(str::to_owned));
+        Self {
+            app_id: app_id.to_owned(),
+            flags: vec![format!("--app-id={app_id}")],
+            command: command.into_iter().flatten().collect(),
+            dir: PathBuf::from("."),
+            env: BTreeMap::new(),
+            unknown_fields: Vec::new(),
+        }
+    }
+
+    /// Returns the value that the entry has for a flag. Of several, the last one counts.
+    pub fn flag(&self, name: &str) -> Option<&str> {
+        self.flags
+            .iter()
+            .rev()
+            .find_map(|flag| flag_value(flag, name))
+    }
+
     /// Requests a free port for each port that the entry does not set.
     fn use_free_ports(&mut self) {
         for port in PORT_FLAGS {
-            let prefix = format!("--{port}=");
-            if !self.flags.iter().any(|flag| flag.starts_with(&prefix)) {
+            if self.flag(port).is_none() {
                 self.flags.push(format!("--{port}=0"));
             }
         }
+    }
+
+    /// Removes the ports and the sockets that the entry sets for the node.
+    pub fn remove_node_ports(&mut self) {
+        for name in PORT_FLAGS.iter().chain(&["unix-domain-socket"]) {
+            self.flags.retain(|flag| flag_value(flag, name).is_none());
+        }
+    }
+
+    /// Whether the node starts a program.
+    pub fn has_command(&self) -> bool {
+        !self.command.is_empty()
     }
 
     fn log_directory(&self) -> PathBuf {
         self.dir.join(LOG_DIRECTORY)
     }
 
-    /// Starts a node with this app beside it.
-    fn start(&self, args: &RunFileArgs) -> anyhow::Result<app_process::AppGroup> {
-        let mut argv = vec![this_binary().into_os_string(), OsString::from("run")];
-        argv.push(format!("--log-folder={}", self.log_directory().display()).into());
-        let file = resolve_file(&args.file);
-        argv.push(
-            format!(
-                "--run-template-path={}",
-                file.canonicalize().unwrap_or(file).display()
-            )
-            .into(),
-        );
-        argv.extend(
-            self.flags
-                .iter()
-                .chain(&args.forwarded)
-                .chain(&args.check)
-                .map(OsString::from),
-        );
-        if !self.command.is_empty() {
-            argv.push("--".into());
-            argv.extend(self.command.iter().map(OsString::from));
+    /// Returns the command line of a node with this app beside it.
+    pub fn node_command(&self, output: AppOutput) -> AppCommand {
+        let mut args = vec![OsString::from("run")];
+        args.extend(self.flags.iter().map(OsString::from));
+        if self.has_command() {
+            args.push("--".into());
+            args.extend(self.command.iter().map(OsString::from));
         }
-        let command =
-            app_process::AppCommand::from_args(argv, AppOutput::Inherited).context("no command")?;
 
+        AppCommand::new(this_binary().into(), args, output).in_dir(Some(self.dir.clone()))
+    }
+
+    /// Starts a [`node_command`](Self::node_command) with the variables of this app.
+    ///
+    /// # Errors
+    ///
+    /// The process cannot be started.
+    pub fn start(&self, command: &AppCommand) -> anyhow::Result<app_process::AppGroup> {
         // The node gets the app's variables, too: some may be its own settings, and resource files
         // may refer to others.
         let app_variables = (
@@ -302,10 +341,17 @@ impl RunFileApp {
             .chain([app_variables])
             .collect();
         command
-            .in_dir(Some(self.dir.clone()))
             .start(&env)
             .with_context(|| format!("cannot start {}", self.app_id))
     }
+}
+
+/// Returns the value of an argument `--name=value`, if it has this name.
+fn flag_value<'a>(argument: &'a str, name: &str) -> Option<&'a str> {
+    argument
+        .strip_prefix("--")?
+        .strip_prefix(name)?
+        .strip_prefix('=')
 }
 
 #[cfg(test)]

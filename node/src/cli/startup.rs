@@ -288,6 +288,7 @@ fn discovery_entry(
         grpc_port: listeners.ports.grpc,
         peer_port: listeners.ports.peer,
         metrics_port: listeners.ports.metrics,
+        ingress_port: listeners.ports.ingress,
         app_port: config.app.as_ref().map(|app| app.port),
         http_address,
         command: child.map(app_process::AppCommand::text).unwrap_or_default(),

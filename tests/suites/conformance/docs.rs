@@ -240,6 +240,11 @@ fn is_understood(page: &Page, line: &[String]) {
         page.name(),
         line.join(" ")
     );
+    // `test` also takes the flags of `run`.
+    let told = match words[..] {
+        ["test", ..] => format!("{told}{}", printed(&["help", "run"])),
+        _ => told.into_owned(),
+    };
     for flag in words.iter().filter(|word| word.starts_with("--")) {
         let flag = flag.split('=').next().unwrap_or(flag);
         assert!(
@@ -326,6 +331,7 @@ fn variables_stand_for_flags() {
                 "BACKUP_KEY",
                 "FORWARD_API_TOKEN",
                 "CA_FILE",
+                "TEST_DIR",
             ]
             .contains(&name);
             assert!(

@@ -8,6 +8,7 @@ mod actors;
 mod bindings;
 mod configuration;
 mod cycles;
+mod develop;
 mod docs;
 mod forwarding;
 mod grpc;

@@ -25,6 +25,7 @@ mod nacos;
 mod oauth;
 mod openapi;
 mod orphans;
+mod projects;
 mod readme;
 mod registry;
 mod rehearsal;

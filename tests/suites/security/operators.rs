@@ -161,6 +161,7 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
     ("POST", "/cluster/v1/recover", OPERATORS),
     ("GET", "/cluster/v1/upgrade", READERS),
     ("POST", "/cluster/v1/upgrade", OPERATORS),
+    ("POST", "/cluster/v1/clock/advance", OPERATORS),
     ("POST", "/cluster/v1/keys", OPERATORS),
     ("POST", "/cluster/v1/tokens", OPERATORS),
     ("GET", "/cluster/v1/enrolment", READERS),

@@ -35,6 +35,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::attempts;
 use crate::call::{BindingFailure, BindingRequest, BindingResponse, BindingResult};
@@ -59,6 +60,9 @@ const TICK_NUMBER: &str = "callboard-job-occurrence";
 
 /// Starts the task that maintains the jobs of the app's cron bindings, and delivers their ticks to
 /// the app until the node stops. A gRPC app may respond to a tick with data for `outputs`.
+///
+/// The result becomes true when the jobs have been checked once for a healthy app. It is closed if
+/// there is no app.
 pub fn start_ticks(
     config: &Config,
     app: &AppChannel,
@@ -66,9 +70,10 @@ pub fn start_ticks(
     tasks: &Tasks,
     shutdown: &ShutdownSignal,
     outputs: Arc<OutputBindings>,
-) {
+) -> watch::Receiver<bool> {
+    let (checked, are_jobs_checked) = watch::channel(false);
     if !app.is_initialized() {
-        return;
+        return are_jobs_checked;
     }
 
     let ticks = Arc::new(CronTicks {
@@ -89,9 +94,10 @@ pub fn start_ticks(
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
-            () = ticks.maintain_jobs() => {}
+            () = ticks.maintain_jobs(checked) => {}
         }
     });
+    are_jobs_checked
 }
 
 /// Maintains the jobs of the app's cron bindings and receives their ticks.
@@ -112,7 +118,7 @@ struct CronTicks {
 
 impl CronTicks {
     /// Checks the jobs whenever the resources or the app change. Never returns.
-    async fn maintain_jobs(&self) {
+    async fn maintain_jobs(&self, checked: watch::Sender<bool>) {
         let mut changes = self.outputs.resources.changes();
         let mut views = self.app.watch();
         let mut queried_process = 0;
@@ -137,6 +143,10 @@ impl CronTicks {
             } else {
                 None
             };
+
+            if view.healthy {
+                checked.send_replace(true);
+            }
 
             if let Some(reason) = &failure
                 && failure != last_failure

@@ -34,6 +34,7 @@ pub mod apps;
 pub mod body;
 pub mod calls;
 pub mod client;
+pub mod clock;
 pub mod cluster;
 pub mod data;
 pub mod enrolment;

@@ -133,6 +133,8 @@ bounded! {
     PageLimit(usize): 1..=1_000, 100;
     /// How long a request waits for the end of its work, in seconds.
     WaitSeconds(u64): 0..=3_600, 300;
+    /// How long the clock of a test cluster waits for each piece of work, in seconds.
+    StepWaitSeconds(u64): 0..=60, 5;
     /// The period of statistics, in seconds.
     StatsSeconds(u64): 10..=300, 60;
     /// The lifetime of an enrolment token, in seconds.

@@ -10,7 +10,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::parameters::{
-    AcceptedLoss, NodeParameter, NotableKind, PageLimit, StatsSeconds, TokenSeconds, WaitSeconds,
+    AcceptedLoss, NodeParameter, NotableKind, PageLimit, StatsSeconds, StepWaitSeconds,
+    TokenSeconds, WaitSeconds,
 };
 
 /// Adds the derives and attributes that all request types need. `#[serde(flatten)]` does not work
@@ -526,6 +527,17 @@ requests! {
         pub name: Option<String>,
         /// The cursor from the previous page.
         pub after: Option<String>,
+    }
+
+    /// Moves the clock of a test cluster forward. It stops at each due time, and waits for the
+    /// reminders, jobs, workflows and events that are due. Other clusters respond with 409.
+    pub struct AdvanceClock {
+        /// The distance, such as `90m`, `24h` or `30d`.
+        pub by: String,
+        /// How many seconds the clock waits for a piece of work that makes no progress. With 0, it
+        /// moves in one step, and waits for nothing.
+        #[serde(default)]
+        pub wait: StepWaitSeconds,
     }
 }
 

@@ -12,8 +12,8 @@ use serde_json::Value;
 use crate::body::{Binary, BodyFormat, InvalidBody, Json, JsonLike, JsonOr202, NoBody, Utf8Text};
 use crate::parameters::{self, InvalidParameter, placeholder};
 use crate::{
-    apps::*, calls::*, cluster::*, data::*, enrolment::*, requests::*, restore::*, stats::*,
-    topics::*, upgrade::*, workflows::*,
+    apps::*, calls::*, clock::*, cluster::*, data::*, enrolment::*, requests::*, restore::*,
+    stats::*, topics::*, upgrade::*, workflows::*,
 };
 
 /// The prefix of all paths.
@@ -150,6 +150,7 @@ routes! {
             refuses_empty = true;
         DeleteReminders: DELETE "reminders", Change, NoBody => Json<ScheduleChanges>,
             refuses_empty = true, held_by_restore = true;
+        AdvanceClock: POST "clock/advance", Change, NoBody => Json<AdvancedClock>, audited = false;
     }
     "topics" {
         ListTopics: GET "topics", Read, NoBody => Json<TopicList>;

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use callboard_base::clock;
+use callboard_base::movable_clock::MovableClock;
 use callboard_config::NodeRole;
 use callboard_machine::meta::{ClusterSettings, MetaCommand, MetaResponse, NodeRecord, StoredRole};
 use callboard_network::meta::MetaClient;
@@ -574,6 +575,11 @@ pub(crate) async fn handle_join(
             settings.name, join.cluster_name
         );
         return Err(refused(text));
+    }
+    if MovableClock::installed().is_some() && !join.ephemeral {
+        return Err(refused(
+            "this is a test cluster, which no node with data may join".to_owned(),
+        ));
     }
     if meta.awaits_generation() {
         // The new node would take the old generation from the response, and all others would refuse

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use rustix::time::{ClockId, Timespec, clock_gettime};
 use tokio::sync::watch;
 
+use crate::movable_clock::MovableClock;
 use crate::simulated;
 
 /// The value of the monotonic clock at process start. It leaves space for earlier instants, such
@@ -24,13 +25,34 @@ const MAX_READING_GAP: Duration = Duration::from_millis(5);
 /// The maximum number of retries if the thread was interrupted between two readings.
 const MAX_REPEATS: usize = 8;
 
-/// Reads the wall clock.
-#[allow(clippy::disallowed_methods)] // the one place that reads it
+/// Reads the wall clock, by which reminders become due and values expire. In a test cluster it is
+/// ahead of [`system`] by as much as the test has moved it.
 pub fn wall() -> Timestamp {
+    match MovableClock::installed() {
+        None => system(),
+        Some(movable) => system().saturating_add(movable.offset()),
+    }
+}
+
+/// Reads the wall clock of the operating system, which no test moves. Use it for times that are
+/// compared with other clocks, such as those of files, logs and other machines.
+#[allow(clippy::disallowed_methods)] // the one place that reads it
+pub fn system() -> Timestamp {
     let since = SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
         .unwrap_or_default();
     Timestamp::from_micros(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
+}
+
+/// Returns how long a task may sleep if it would sleep for `normal` to wait for a time of the
+/// [`wall`] clock. No timer notices that a test moves that clock, so its tasks poll.
+pub fn wall_sleep(normal: Duration) -> Duration {
+    const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+    match MovableClock::installed() {
+        None => normal,
+        Some(_) => normal.min(POLL_INTERVAL),
+    }
 }
 
 /// Reads a clock that never goes back. It also counts the time in which the machine was suspended,
@@ -48,7 +70,7 @@ pub fn monotonic() -> Instant {
 /// the machine was suspended. Use it where time must neither jump nor stand still.
 pub fn steady() -> Timestamp {
     static FIRST: OnceLock<(Duration, Timestamp)> = OnceLock::new();
-    let (first_uptime, wall) = *FIRST.get_or_init(|| (since_boot(), wall()));
+    let (first_uptime, wall) = *FIRST.get_or_init(|| (since_boot(), system()));
     wall.saturating_add(since_boot().saturating_sub(first_uptime))
 }
 
@@ -80,7 +102,7 @@ pub fn until_next_beat(period: Duration) -> Duration {
     let skipped = runtime()
         .into_std()
         .saturating_duration_since(std::time::Instant::now());
-    wall().saturating_add(skipped).until_next_multiple(period)
+    system().saturating_add(skipped).until_next_multiple(period)
 }
 
 /// Sleeps [`until_next_beat`].
@@ -163,9 +185,9 @@ impl OwnClock {
     }
 
     /// Whether the wall clock can be trusted to decide that something is due. False if the clock
-    /// was set forward a moment ago. `wall` must be read right after `now`.
+    /// was set forward a moment ago, unless a test did that. `wall` must be read right after `now`.
     pub fn is_trusted(&self, now: Instant, wall: Timestamp) -> bool {
-        self.jump_detector.lock().is_trusted(now, wall)
+        MovableClock::installed().is_some() || self.jump_detector.lock().is_trusted(now, wall)
     }
 
     /// Microseconds by which the clock is off. 0 if it is good.

@@ -4,6 +4,7 @@
 //! | module | what it decides or hands out |
 //! |---|---|
 //! | [`clock`] | the time. No other code of the node reads a clock |
+//! | [`movable_clock`] | how far a test has moved the time of its cluster |
 //! | [`tasks`] | named tasks, which the node stops and joins. No other code of the node spawns one |
 //! | [`compute`] | threads beside Tokio's workers, for work whose amount a client or an app chooses |
 //! | [`blocking`] | threads for work that blocks, such as file I/O |
@@ -24,6 +25,7 @@ pub mod clock;
 pub mod compute;
 pub mod descriptors;
 pub mod held;
+pub mod movable_clock;
 pub mod problems;
 pub mod shares;
 pub mod simulated;

@@ -11,13 +11,9 @@ use std::path::PathBuf;
 
 use callboard_config::Config;
 
-use super::data_dir::{DataDirChoice, lock_if_free};
+use super::data_dir::{DataDirChoice, HOSTS_DIR, lock_if_free};
 use super::private_dir;
 use crate::discovery;
-
-/// The parent of all app directories. It cannot collide with a node or a cluster, whose names have
-/// no `@`.
-const HOSTS_DIR: &str = "@hosts";
 
 /// Whether a node has run with a directory before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

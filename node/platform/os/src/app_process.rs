@@ -10,13 +10,14 @@
 //! started under the name `dapr`, and also to log files for the apps that `run -f` starts from a
 //! run file.
 //!
-//! The app's input is inherited unless it is a terminal. The kernel would stop a background process
-//! group that reads from a terminal.
+//! The app inherits its input, also if that is a terminal (`terminal`). But if the node runs in the
+//! background, the terminal's input belongs to the shell, and the app gets none.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -25,19 +26,29 @@ use callboard_base::compute::child::this_binary;
 use callboard_base::descriptors;
 use callboard_base::tasks::ShutdownSignal;
 use callboard_config::Config;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::env::NODE_SECRETS;
 use super::listeners::BoundPorts;
-use super::supervisor;
+use super::terminal::{self, StandardInput};
+use super::{shell, supervisor};
 
 /// The prefix of each output line of the app, if this program was started under the name `dapr`.
 pub const DAPR_OUTPUT_PREFIX: &str = "== APP == ";
 /// Longer lines are copied in pieces of this size.
 const MAX_LINE: u64 = 64 << 10;
+/// An unfinished line, such as the prompt of a debugger, is copied after this time.
+const LINE_TIMEOUT: Timespec = Timespec {
+    tv_sec: 0,
+    tv_nsec: 100_000_000,
+};
+/// The variables that would lead an SDK to another sidecar. The SDKs prefer them to the ports of
+/// [`environment`].
+pub const ENDPOINT_VARIABLES: &[&str] = &["DAPR_HTTP_ENDPOINT", "DAPR_GRPC_ENDPOINT"];
 /// The environment variable of a node that holds the variables for its app, as a JSON object. They
 /// override those that the node sets.
 pub const APP_VARIABLES: &str = "CALLBOARD_APP_VARIABLES";
@@ -65,6 +76,8 @@ pub struct AppCommand {
     supervisor: PathBuf,
     /// Variables of this process that the app does not inherit.
     hidden_variables: &'static [&'static str],
+    /// Whether the app inherits the standard input.
+    has_input: bool,
 }
 
 /// Where the app's stdout and stderr go.
@@ -92,15 +105,20 @@ impl AppCommand {
     /// command line.
     pub fn from_args(args: impl IntoIterator<Item = OsString>, output: AppOutput) -> Option<Self> {
         let mut args = args.into_iter();
-        let program = args.next()?;
-        Some(Self {
+        Some(Self::new(args.next()?, args.collect(), output))
+    }
+
+    /// Creates a command that runs in the node's working directory.
+    pub fn new(program: OsString, args: Vec<OsString>, output: AppOutput) -> Self {
+        Self {
             program,
-            args: args.collect(),
+            args,
             output,
             dir: None,
             supervisor: this_binary(),
             hidden_variables: &[],
-        })
+            has_input: true,
+        }
     }
 
     /// Sets the working directory.
@@ -109,12 +127,20 @@ impl AppCommand {
         Self { dir, ..self }
     }
 
-    /// Hides the inherited variables that would lead an SDK to another sidecar. The SDKs prefer
-    /// them to the ports of [`environment`].
+    /// Hides the inherited [`ENDPOINT_VARIABLES`].
     #[must_use]
     pub fn without_inherited_endpoints(self) -> Self {
         Self {
-            hidden_variables: &["DAPR_HTTP_ENDPOINT", "DAPR_GRPC_ENDPOINT"],
+            hidden_variables: ENDPOINT_VARIABLES,
+            ..self
+        }
+    }
+
+    /// Gives the app an empty standard input.
+    #[must_use]
+    pub fn without_input(self) -> Self {
+        Self {
+            has_input: false,
             ..self
         }
     }
@@ -173,14 +199,18 @@ impl AppCommand {
             .arg(&self.program)
             .args(&self.args);
         self.set_environment(&mut command, env);
-        // 0 makes the supervisor the leader of a new process group.
-        command.process_group(0);
 
-        command.stdin(if io::stdin().is_terminal() {
-            Stdio::null()
-        } else {
-            Stdio::inherit()
-        });
+        // 0 makes the supervisor the leader of a new process group. With a terminal it starts a
+        // session instead, which the leader of a group cannot do.
+        match StandardInput::detect() {
+            _ if !self.has_input => command.process_group(0).stdin(Stdio::null()),
+            StandardInput::NoTerminal => command.process_group(0),
+            StandardInput::Background => command.process_group(0).stdin(Stdio::null()),
+            StandardInput::Foreground | StandardInput::Lent => {
+                terminal::save_mode();
+                command.stdin(Stdio::inherit())
+            }
+        };
         if let Some(dir) = &self.dir {
             command.current_dir(dir);
         }
@@ -277,7 +307,6 @@ impl AppGroup {
 
     /// Waits until the app has exited. Returns its exit code, or 128 plus the signal. Cancel safe.
     pub async fn exited(&mut self) -> u8 {
-        use std::os::unix::process::ExitStatusExt;
         let Ok(status) = self.child.wait().await else {
             return UNKNOWN_EXIT;
         };
@@ -286,11 +315,9 @@ impl AppGroup {
             self.signal(Signal::KILL);
         }
 
-        let code = status
-            .code()
-            .or_else(|| status.signal().map(|signal| 128 + signal));
-        code.and_then(|code| u8::try_from(code).ok())
-            .unwrap_or(UNKNOWN_EXIT)
+        // The kernel may give the id to another process from here on.
+        self.group = None;
+        shell::exit_code(status)
     }
 
     /// Sends SIGTERM to every process of the app, and SIGKILL after `grace`.
@@ -354,9 +381,13 @@ impl AppGroup {
     }
 
     fn signal(&self, signal: Signal) {
-        if let Some(group) = self.group {
-            // An error means that the group has already ended.
-            let _ = kill_process_group(group, signal);
+        // A supervisor that has yet to start its session has no group, and no app. Otherwise an
+        // error means that the group has already ended.
+        if let Some(group) = self.group
+            && kill_process_group(group, signal).is_err()
+            && self.child.id().is_some()
+        {
+            let _ = kill_process(group, signal);
         }
     }
 }
@@ -407,7 +438,10 @@ fn pump(from: File, lines: &LineOutput, token: TaskTrackerToken) -> io::Result<(
     let copy = move || {
         // A read error only ends the copying. The node notices the app's exit elsewhere.
         let _ = pump_lines(
-            BufReader::new(from),
+            BufReader::new(OutputPipe {
+                pipe: from,
+                is_in_line: false,
+            }),
             prefix.as_deref(),
             || io::stdout().lock(),
             file,
@@ -421,6 +455,26 @@ fn pump(from: File, lines: &LineOutput, token: TaskTrackerToken) -> io::Result<(
         .map(drop)
 }
 
+/// The output of the app. A read fails with `TimedOut` if the app has paused within a line.
+struct OutputPipe {
+    pipe: File,
+    is_in_line: bool,
+}
+
+impl Read for OutputPipe {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut readable = [PollFd::new(&self.pipe, PollFlags::IN)];
+        if self.is_in_line && poll(&mut readable, Some(&LINE_TIMEOUT))? == 0 {
+            self.is_in_line = false;
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+
+        let length = self.pipe.read(buffer)?;
+        self.is_in_line = !buffer[..length].ends_with(b"\n");
+        Ok(length)
+    }
+}
+
 fn pump_lines<W: Write>(
     mut from: impl BufRead,
     prefix: Option<&str>,
@@ -431,8 +485,11 @@ fn pump_lines<W: Write>(
     let mut at_line_start = true;
     loop {
         line.clear();
-        if from.by_ref().take(MAX_LINE).read_until(b'\n', &mut line)? == 0 {
-            return Ok(());
+        match from.by_ref().take(MAX_LINE).read_until(b'\n', &mut line) {
+            Ok(0) => return Ok(()),
+            Err(error) if error.kind() != io::ErrorKind::TimedOut => return Err(error),
+            Err(_) if line.is_empty() => continue,
+            Ok(_) | Err(_) => {}
         }
 
         // Drop the line if the file or the console cannot be written. If the node stopped reading,

@@ -33,6 +33,7 @@
 mod cluster_file;
 mod error;
 mod holder;
+mod stopped;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -49,6 +50,7 @@ pub use self::error::Error;
 use self::error::MAX_SAME_NAME;
 use self::holder::{DRAINING, read_holder, write_holder};
 pub use self::holder::{DataDirHolder, find_holder, is_in_use, mark_draining};
+pub use self::stopped::StoppedData;
 pub use super::dir_lock::{LOCK_FILE, lock_if_free};
 use super::env::ProcessEnv;
 use super::{ballast, temporary_data};
@@ -63,6 +65,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 const SHARED_DIR: &str = "@shared";
 /// The parent of the directories of the nodes that use the shared store.
 const APPS_DIR: &str = "@apps";
+/// The parent of all app directories (`app_dir`). It cannot collide with a node or a cluster, whose
+/// names have no `@`.
+pub(crate) const HOSTS_DIR: &str = "@hosts";
 /// The subdirectory of the shared store that is the data directory of the node that runs it.
 pub const DATA: &str = "data";
 /// The file in the shared store's data directory that holds the cluster's id. It is written when
@@ -275,18 +280,20 @@ pub fn hold(
             None => hold_beside_shared(directory, name, cluster),
         },
         DataDirChoice::Shared { directory, name } => hold_beside_shared(directory, name, cluster),
-        DataDirChoice::Ephemeral => {
-            let directory = discovery::temp_dir();
-            let failed =
-                |error| Error::unusable(&directory, "make a temporary folder in it", error);
-            let temporary = temporary_data::create(&directory).map_err(failed)?;
-            let held = hold_path(temporary.path(), cluster, None)?;
-            Ok(HeldDataDir {
-                temporary: Some(temporary),
-                ..held
-            })
-        }
+        DataDirChoice::Ephemeral => hold_temporary(cluster),
     }
+}
+
+/// Creates and locks a directory that is removed when it is dropped.
+pub(crate) fn hold_temporary(cluster: &str) -> Result<HeldDataDir, Error> {
+    let directory = discovery::temp_dir();
+    let failed = |error| Error::unusable(&directory, "make a temporary folder in it", error);
+    let temporary = temporary_data::create(&directory).map_err(failed)?;
+    let held = hold_path(temporary.path(), cluster, None)?;
+    Ok(HeldDataDir {
+        temporary: Some(temporary),
+        ..held
+    })
 }
 
 /// Locks the directory for the data of an app whose node uses the shared store.

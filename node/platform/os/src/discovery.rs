@@ -38,6 +38,7 @@ use std::time::Duration;
 
 pub use api_address::{UNIX_SOCKET_PREFIX, api_authority};
 use callboard_base::tasks::{TaskKind, Tasks};
+pub(crate) use directory::TEST_REGISTRY;
 use directory::UserDirectory;
 pub use directory::{LocalRegistration, make_user_directory, temp_dir, user_directory};
 pub use entry::{LocalEntry, NodeRealm, RunTemplate, RunningNode, current_location};

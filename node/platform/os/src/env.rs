@@ -2,6 +2,7 @@
 //! process. Also lists the variables that are secrets of the node.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::OnceLock;
 
 /// The variables with secrets that the app of a node must not get.
@@ -14,6 +15,9 @@ pub const NODE_SECRETS: [&str; 7] = [
     "CALLBOARD_BACKUP_TO",
     "CALLBOARD_FORWARD_API_TOKEN",
 ];
+
+/// The variable that ties a process to a test cluster. It names the test's directory (`testing`).
+pub const TEST_DIR: &str = "CALLBOARD_TEST_DIR";
 
 /// The variables that give access to the backup bucket. This is global, like the environment.
 static BUCKET_VARIABLES: OnceLock<Vec<String>> = OnceLock::new();
@@ -31,6 +35,12 @@ pub fn is_node_secret(name: &str) -> bool {
         || BUCKET_VARIABLES
             .get()
             .is_some_and(|names| names.iter().any(|protected| protected == name))
+}
+
+/// Returns the value of [`TEST_DIR`], if this process belongs to a test cluster.
+pub(crate) fn test_dir() -> Option<PathBuf> {
+    let directory = std::env::var(TEST_DIR).ok()?;
+    (!directory.is_empty()).then(|| directory.into())
 }
 
 /// A snapshot of environment variables. Values that are not UTF-8 are omitted, because no setting
@@ -71,6 +81,22 @@ impl ProcessEnv {
             .get(name)
             .map(String::as_str)
             .filter(|value| !value.is_empty())
+    }
+
+    /// Returns a copy in which `variables` are added or replaced.
+    #[must_use]
+    pub fn with(&self, variables: impl IntoIterator<Item = (String, String)>) -> Self {
+        self.0.clone().into_iter().chain(variables).collect()
+    }
+
+    /// Returns a copy without the variables of these names.
+    #[must_use]
+    pub fn without<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> Self {
+        let mut env = self.clone();
+        for name in names {
+            env.0.remove(name);
+        }
+        env
     }
 
     /// The names of all variables.

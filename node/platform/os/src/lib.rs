@@ -7,9 +7,9 @@
 //! | files | `small_files`, `checksum`, `own_files` |
 //! | running out of disk or memory | `disk_space`, `ballast`, `memory_pressure` |
 //! | ports | `listeners`, `port_holder` |
-//! | the app's process | `app_process`, `supervisor` |
+//! | the app's process | `app_process`, `supervisor`, `terminal` |
 //! | this process | `env`, `signals`, `program_name`, `shell` |
-//! | the other nodes of this machine | `discovery` |
+//! | the other nodes of this machine | `discovery`, `testing` |
 //!
 //! # Guarantees
 //!
@@ -18,6 +18,7 @@
 //!   disk (`own_files.rs`; `node/cluster/server/src/operators.rs`).
 //! - An ephemeral node, whose data is removed at exit, and a cluster that keeps its data find each
 //!   other only through `--join` or `--cluster` (`discovery/peer_filter.rs`).
+//! - A process of a test cluster sees only the nodes of that test (`testing.rs`).
 //! - Commands run by root trust only the systemd services that root has installed, and read only
 //!   the files that those services own (`discovery/services.rs`).
 
@@ -41,3 +42,5 @@ pub mod signals;
 pub mod small_files;
 pub mod supervisor;
 mod temporary_data;
+pub mod terminal;
+pub mod testing;

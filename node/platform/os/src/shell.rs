@@ -1,6 +1,8 @@
-//! Shell quoting for the commands that the node prints for its user to copy.
+//! The conventions of POSIX shells: quoting, and exit codes.
 
 use std::ffi::OsStr;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
 
 /// Quotes a word for a shell, if it needs that.
 pub fn quote(word: impl AsRef<OsStr>) -> String {
@@ -10,4 +12,12 @@ pub fn quote(word: impl AsRef<OsStr>) -> String {
         return text.into_owned();
     }
     format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// Returns the exit code as a shell reports it: that of the process, or 128 plus its signal.
+pub fn exit_code(status: ExitStatus) -> u8 {
+    let code = status
+        .code()
+        .or_else(|| status.signal().map(|signal| 128 + signal));
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }

@@ -13,6 +13,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
+use crate::app_process::APP_VARIABLES;
 use crate::program_name::ProgramName;
 
 /// Signals within this time count as one. A wrapper process may forward a signal that the whole
@@ -59,9 +60,10 @@ pub fn outlive_hangup(program: ProgramName) -> io::Result<()> {
 }
 
 /// Whether a user could close the terminal of this process. A container may give its sidecar a
-/// terminal, but no window.
+/// terminal, but no window. The terminal of a node of a run file is only lent by its launcher.
 fn has_terminal_window(program: ProgramName) -> bool {
-    program != ProgramName::Daprd && io::stdin().is_terminal()
+    let has_launcher = std::env::var_os(APP_VARIABLES).is_some();
+    program != ProgramName::Daprd && !has_launcher && io::stdin().is_terminal()
 }
 
 /// Watches the signals of a node, like [`watch`]. `reload` is notified at each SIGHUP that does not

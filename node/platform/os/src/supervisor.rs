@@ -13,7 +13,6 @@
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitCode};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,10 +22,10 @@ use callboard_base::descriptors;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{
     Pid, PidfdFlags, Signal, getpgrp, getpid, getppid, kill_current_process_group, kill_process,
-    pidfd_open, setpgid,
+    pidfd_open, setsid,
 };
 
-use super::port_holder;
+use super::{port_holder, shell};
 
 /// First argument that makes this binary a supervisor:
 /// `<binary> <SUBCOMMAND> <pid of the node> <program> <args>`.
@@ -70,7 +69,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 
     let parent = ParentProcess::new(node);
     // The supervisor ends its whole process group, so the group must not contain other processes.
-    if getpgrp() != getpid() && setpgid(None, None).is_err() {
+    if getpgrp() != getpid() && setsid().is_err() {
         eprintln!("callboard: cannot give the app a process group of its own");
         return ExitCode::from(CANNOT_RUN);
     }
@@ -149,10 +148,7 @@ fn supervise(
                 let _ = kill_current_process_group(Signal::TERM);
             }
             kill_left_behind(grace);
-            let code = status
-                .code()
-                .or_else(|| status.signal().map(|signal| 128 + signal));
-            return code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
+            return shell::exit_code(status);
         }
 
         if parent.is_gone() {

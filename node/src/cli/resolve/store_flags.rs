@@ -7,6 +7,7 @@ use callboard_config::{BootstrapConfig, NodeRole, ReadMode};
 use callboard_os::data_dir;
 use callboard_types::MAX_PARTITIONS;
 
+use super::testing_flags;
 use crate::cli::cluster_flags;
 use crate::cli::flag_reader::FlagReader;
 
@@ -34,11 +35,13 @@ pub(super) fn choose_data_dir(
                 .errors
                 .add(format!("--data-dir {}", path.display()), problem);
         }
-        reader.notices.push(
-            "--ephemeral: data is in a temporary folder; acknowledged writes do not survive the \
-             end of this process"
-                .into(),
-        );
+        if !testing_flags::is_test(reader.env) {
+            reader.notices.push(
+                "--ephemeral: data is in a temporary folder; acknowledged writes do not survive \
+                 the end of this process"
+                    .into(),
+            );
+        }
         return data_dir::DataDirChoice::Ephemeral;
     }
     if let Some(path) = explicit {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Read;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -68,7 +69,11 @@ const SECURITY_FIELDS: [&str; 6] = [
 ];
 
 /// Reads the apps of a run file, or of stdin for `-`.
-pub(super) fn read(file: &Path) -> anyhow::Result<Vec<RunFileApp>> {
+///
+/// # Errors
+///
+/// The file cannot be read, or [`parse_apps`] refuses it.
+pub fn read(file: &Path) -> anyhow::Result<Vec<RunFileApp>> {
     if file == Path::new("-") {
         let text = read_limited(std::io::stdin().lock()).context("--run-file -")?;
         return parse_apps(&text, &std::env::current_dir()?).context("--run-file -");
@@ -101,6 +106,32 @@ pub(super) fn resolve_file(path: &Path) -> PathBuf {
     } else {
         path.to_owned()
     }
+}
+
+/// Finds the run file of the project that has the working directory: the nearest default file in
+/// that directory or above it, within its Git repository.
+pub fn find_in_project() -> Option<PathBuf> {
+    const WRITABLE_BY_ALL: u32 = 0o002;
+
+    let start = std::env::current_dir().ok()?;
+    for directory in start.ancestors() {
+        // Another user may have put a file into a directory such as `/tmp`.
+        let is_shared = directory
+            .metadata()
+            .is_ok_and(|found| found.mode() & WRITABLE_BY_ALL != 0);
+        if is_shared && directory != start {
+            break;
+        }
+
+        let file = directory.join(DEFAULT_FILE);
+        if file.exists() {
+            return Some(file);
+        }
+        if directory.join(".git").exists() {
+            break;
+        }
+    }
+    None
 }
 
 /// Translates the text of a file in directory `base`.

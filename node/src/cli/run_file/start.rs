@@ -74,9 +74,9 @@ impl<'a> AppStart<'a> {
     }
 
     /// Waits until the node responds, and the app if the node has started it.
-    async fn wait_until_healthy(&self) -> RunningNode {
+    pub async fn wait_until_healthy(&self) -> RunningNode {
         // An app that is started separately may start later, so it is not waited for.
-        let path = if self.app.command.is_empty() {
+        let path = if !self.app.has_command() && self.app.flag("app-port").is_some() {
             "/v1.0/healthz/outbound"
         } else {
             "/v1.0/healthz"

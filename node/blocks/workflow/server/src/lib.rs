@@ -79,6 +79,7 @@
 pub mod access;
 pub mod admin;
 pub mod api;
+pub mod busy;
 mod client;
 mod error;
 mod handle;

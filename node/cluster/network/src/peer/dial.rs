@@ -130,7 +130,7 @@ impl PeerDialler {
         let may_carry_tunnels =
             tunnel.is_none() && target.node.is_some() && target.lane != PeerLane::Bulk;
         let identity = self.identity.borrow().clone();
-        let wall = clock::wall();
+        let wall = clock::system();
         let sent_at = clock::monotonic();
         let hello = Content::Hello(hello::build(
             &identity,

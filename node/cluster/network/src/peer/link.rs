@@ -144,7 +144,7 @@ impl PeerLink {
 
     /// Requests the peer's time, to measure the clock offset.
     pub fn ping(&self) {
-        let (wall, now) = (clock::wall(), clock::monotonic());
+        let (wall, now) = (clock::system(), clock::monotonic());
         self.change_and_wake(|state| {
             let (last_number, _, _) = state.ping;
             let number = last_number + 1;

@@ -712,7 +712,7 @@ impl Peer for PeerListener {
             acceptor.processes.local_id,
             lane,
             None,
-            clock::wall(),
+            clock::system(),
         ));
         let backlog = peer
             .gateway

@@ -223,7 +223,7 @@ impl PeerSession {
             Content::Ping(ping) => {
                 let pong = Content::Pong(Pong {
                     number: ping.number,
-                    wall: clock::wall().as_micros(),
+                    wall: clock::system().as_micros(),
                 });
                 self.change_and_wake(|state| {
                     state.outbox.push_control(Frame {

@@ -16,7 +16,7 @@ use callboard_admin::body::{InvalidBody, RawJson};
 use callboard_admin::requests::{CheckReady, GetOpenapi};
 use callboard_admin::{AdminRequest, AdminRoute, EncodedResponse, NoAdminRoute, OPENAPI};
 use callboard_backup::admin as backup;
-use callboard_base::clock;
+use callboard_base::clock::monotonic;
 use callboard_cluster_core::OperatorRole;
 use callboard_handler::errors::unencodable;
 use callboard_http::body::Body;
@@ -39,6 +39,7 @@ use crate::apis::DaprApis;
 use crate::context::NodeContext;
 
 mod apps;
+mod clock;
 mod enrolment;
 mod import;
 mod names;
@@ -168,6 +169,9 @@ fn dispatch<'a>(
         AdminRoute::ListDroppedFirings => call.run(actors, schedules::dropped),
         AdminRoute::FireReminders => call.run(actors, schedules::fire),
         AdminRoute::DeleteReminders => call.run(actors, schedules::delete),
+        AdminRoute::AdvanceClock => call.run(node, move |node, request| {
+            clock::advance(node, apis, request)
+        }),
         AdminRoute::ListTopics => call.run(&apis.pubsub, topics::list),
         AdminRoute::ListEvents => call.run(&apis.pubsub, topics::events),
         AdminRoute::ListParked => call.run(&apis.pubsub, topics::parked),
@@ -345,14 +349,14 @@ impl PublicReadiness {
         };
 
         let mut last = self.0.lock().await;
-        let cached = last.take().filter(|(checked_at, _)| {
-            clock::monotonic().saturating_since(*checked_at) < READINESS_TTL
-        });
+        let cached = last
+            .take()
+            .filter(|(checked_at, _)| monotonic().saturating_since(*checked_at) < READINESS_TTL);
         let (checked_at, result) = match cached {
             Some(recent) => recent,
             None => {
                 let result = operate::ready(node, request).await;
-                (clock::monotonic(), result)
+                (monotonic(), result)
             }
         };
 

@@ -234,9 +234,13 @@ mod tests {
     #[test]
     fn every_route_that_changes_something_is_audited() {
         let only_read = [AdminRoute::ReadBackupRows, AdminRoute::ReadBackupChanges];
+        // It changes nothing outside of a test cluster, whose log is a part of the test's output.
+        let only_in_tests = AdminRoute::AdvanceClock;
         for route in AdminRoute::ALL {
             let uri = format!("{BASE_PATH}{}", route.path().replace(['{', '}'], ""));
-            let is_change = route.method() != Method::GET && !only_read.contains(route);
+            let is_change = route.method() != Method::GET
+                && !only_read.contains(route)
+                && *route != only_in_tests;
             let change = describe(route.method().as_str(), &uri, "ann");
             assert_eq!(change.is_some(), is_change, "{route:?}");
         }

@@ -21,6 +21,7 @@ fn node(app_id: &str, name: &str, port: u16) -> RunningNode {
         grpc_port: 2,
         peer_port: 3,
         metrics_port: None,
+        ingress_port: None,
         app_port: None,
         http_address: format!("127.0.0.1:{port}"),
         command: String::new(),

@@ -18,9 +18,12 @@ use callboard_types::Timestamp;
 use rustix::fs::Access;
 
 use super::{Error, LocalEntry};
+use crate::env::test_dir;
 
 /// The name of the user's directory in a runtime directory.
 pub(super) const RUNTIME_SUBDIR: &str = "callboard";
+/// The name of the registry in the directory of a test cluster.
+pub(crate) const TEST_REGISTRY: &str = "nodes";
 /// The directory of nodes that are clusters of their own.
 const STANDALONE: &str = "@standalone";
 pub(super) const ENTRY_EXTENSION: &str = "node";
@@ -35,8 +38,12 @@ pub(super) const MAX_FILE_BYTES: u64 = 16 << 10;
 const MAX_NAME: usize = 64;
 
 /// Returns the root of this user's registry, under `$XDG_RUNTIME_DIR` or else under the temporary
-/// directory.
+/// directory. A process of a test cluster has the test's own registry instead.
 pub fn user_directory() -> PathBuf {
+    test_dir().map_or_else(directory_outside_tests, |test| test.join(TEST_REGISTRY))
+}
+
+pub(super) fn directory_outside_tests() -> PathBuf {
     let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
     match runtime.filter(|directory| directory.is_absolute() && directory.is_dir()) {
         Some(directory) => directory.join(RUNTIME_SUBDIR),
@@ -254,7 +261,7 @@ fn read_live(path: &Path) -> io::Result<Option<Vec<u8>>> {
 /// Removes the temporary file of a process that has ended.
 fn remove_if_stale(path: &Path) {
     let changed = fs::metadata(path).map(|found| Timestamp::from_secs(found.mtime()));
-    if changed.is_ok_and(|changed| clock::wall().saturating_since(changed) > TEMP_FILE_MAX_AGE) {
+    if changed.is_ok_and(|changed| clock::system().saturating_since(changed) > TEMP_FILE_MAX_AGE) {
         let _ = fs::remove_file(path);
     }
 }

@@ -165,6 +165,9 @@ pub struct RunningNode {
     /// The metrics port, or `None` if the node serves no metrics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics_port: Option<u16>,
+    /// The port of the ingress for plain HTTP, or `None` if the node has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ingress_port: Option<u16>,
     /// The app's port, or `None` without `--app-port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app_port: Option<u16>,

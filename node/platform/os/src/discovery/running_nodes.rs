@@ -13,6 +13,7 @@ use super::LocalEntry;
 use super::directory::{self, UserDirectory};
 use super::entry::{NodeRealm, RunningNode};
 use super::services::{self, SERVICES_DIR};
+use crate::env::test_dir;
 
 /// Reads the files of all nodes of a user.
 #[derive(Debug, Clone)]
@@ -28,6 +29,11 @@ impl NodeRegistry {
         Self::new(directory::user_directory())
     }
 
+    /// The registry of the user's real nodes, even if this process belongs to a test cluster.
+    pub fn outside_tests() -> Self {
+        Self::new(directory::directory_outside_tests())
+    }
+
     /// Opens the registry under `base`, which has a directory for each cluster.
     pub fn new(base: impl Into<PathBuf>) -> Self {
         Self {
@@ -39,8 +45,10 @@ impl NodeRegistry {
     /// Adds the nodes that systemd runs. Only root finds any.
     #[must_use]
     pub fn with_services(self) -> Self {
-        // A command within a service already has that service as its own registry.
-        let services = (!self.base.starts_with(SERVICES_DIR)).then(|| PathBuf::from(SERVICES_DIR));
+        // A command within a service already has that service as its own registry. One within a
+        // test must find no real node.
+        let is_confined = self.base.starts_with(SERVICES_DIR) || test_dir().is_some();
+        let services = (!is_confined).then(|| PathBuf::from(SERVICES_DIR));
         Self { services, ..self }
     }
 
@@ -191,6 +199,7 @@ mod tests {
             grpc_port: 50001,
             peer_port: 50002,
             metrics_port: None,
+            ingress_port: None,
             app_port: Some(80),
             http_address: "127.0.0.1:3500".into(),
             command: String::new(),

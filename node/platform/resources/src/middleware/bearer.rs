@@ -80,7 +80,7 @@ impl BearerCheck {
             .await;
         let keys = keys.ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
 
-        if self.accepts(&token, &keys, clock::wall().as_secs()) {
+        if self.accepts(&token, &keys, clock::system().as_secs()) {
             Ok(())
         } else {
             Err(StatusCode::UNAUTHORIZED)

@@ -152,7 +152,7 @@ impl Span {
             return Self(None);
         };
 
-        let start_time = clock::wall();
+        let start_time = clock::system();
         let record = SpanRecord {
             context,
             parent,

@@ -177,7 +177,7 @@ impl OwnerMaintenance {
         let until_next = next_idle
             .saturating_since(now)
             .min(next_due.saturating_since(wall))
-            .min(POLL_INTERVAL);
+            .min(clock::wall_sleep(POLL_INTERVAL));
         MaintenancePass {
             idle,
             due,

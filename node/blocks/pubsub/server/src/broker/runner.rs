@@ -448,7 +448,8 @@ impl ShardRunner {
             return now.saturating_add(RETRY_DELAY);
         };
         if until < first.due_at {
-            return now.saturating_add(first.due_at.saturating_since(until));
+            let remaining = first.due_at.saturating_since(until);
+            return now.saturating_add(clock::wall_sleep(remaining));
         }
         let Ok(job) = self.log.epoch.begin_work() else {
             return now.saturating_add(RETRY_DELAY);

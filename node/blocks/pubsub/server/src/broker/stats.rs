@@ -215,6 +215,14 @@ fn sum_lines(
         sum.retained_bytes += line.retained_bytes;
         sum.dropped += line.dropped;
 
+        let has_cursor = |group: &String| line.groups.iter().any(|part| part.group == *group);
+        if running
+            .iter()
+            .any(|(group, offers)| !offers.is_empty() && !has_cursor(group))
+        {
+            sum.unassigned += line.events;
+        }
+
         for part in line.groups {
             let group = groups.entry(part.group.clone()).or_default();
             group.subscribers = running
