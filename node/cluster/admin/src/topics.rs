@@ -61,7 +61,7 @@ pub struct TopicLine {
     pub delayed: u64,
     /// When the first delayed event is due, or `None` if there is none.
     pub next_due_at: Option<String>,
-    /// How many events are in shards where a running group has yet to get its position. That takes
+    /// How many events are in shards where a group has yet to get its position. That takes
     /// a moment after the first event of a shard. Until then, they are not in the group's lag.
     #[serde(default)]
     pub unassigned: u64,

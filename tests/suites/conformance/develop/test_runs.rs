@@ -78,6 +78,34 @@ async fn two_runs_of_one_project_share_neither_ports_nor_data_nor_clocks() {
 }
 
 #[tokio::test]
+async fn the_clock_waits_for_a_subscriber_of_another_app_that_has_just_started() {
+    let project = UserProject::new();
+    write_two_apps(&project, 8080);
+    let subscription = json!({
+        "kind": "Subscription",
+        "metadata": { "name": "orders" },
+        "spec": { "pubsubname": "pubsub", "topic": "orders", "route": "/orders" },
+        "scopes": ["stock"],
+    });
+    std::fs::create_dir(project.path().join("resources")).expect("make a folder");
+    project.write("resources/orders.yaml", &subscription.to_string());
+    let tests = project.start_tests(&["--resources-path=resources"]).await;
+
+    // The file server fails each POST, so the event stays open.
+    let publication = tests
+        .request("POST", "/v1.0/publish/pubsub/orders")
+        .json(&json!({}));
+    publication.send().await.expect(204);
+    let advance = tests.request("POST", "/cluster/v1/clock/advance?by=0s&wait=1");
+
+    assert_contains(
+        &advance.send().await.expect(200).text(),
+        "events of topic orders",
+    );
+    tests.terminate().await;
+}
+
+#[tokio::test]
 async fn the_exit_code_is_that_of_the_tests() {
     let project = UserProject::new();
     project.run(&["test", "--", "true"], 0).await;

@@ -1,7 +1,7 @@
 //! Statistics of shards and topics, in the types of the cluster API. A *line* is the entry of one
 //! topic or consumer group in its lists.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use callboard_admin::topics::{ConsumerGroupLine, TopicLine, TopicList};
 use callboard_base::problems::Problem;
@@ -200,6 +200,8 @@ fn sum_lines(
 ) -> TopicLine {
     let mut sum = topic_line(topic);
     let running = directory.groups_for(topic);
+    sum.unassigned = count_unassigned(&lines, running.keys());
+
     let mut groups: BTreeMap<String, ConsumerGroupLine> = BTreeMap::new();
     for line in lines {
         sum.delayed += line.delayed;
@@ -214,14 +216,6 @@ fn sum_lines(
         sum.retained += line.retained;
         sum.retained_bytes += line.retained_bytes;
         sum.dropped += line.dropped;
-
-        let has_cursor = |group: &String| line.groups.iter().any(|part| part.group == *group);
-        if running
-            .iter()
-            .any(|(group, offers)| !offers.is_empty() && !has_cursor(group))
-        {
-            sum.unassigned += line.events;
-        }
 
         for part in line.groups {
             let group = groups.entry(part.group.clone()).or_default();
@@ -247,9 +241,48 @@ fn sum_lines(
     }
 }
 
+/// Counts the events of the shards in which a group has no cursor. A group may be registered, and
+/// so have a line, before the directory has its subscribers.
+fn count_unassigned<'a>(lines: &'a [TopicLine], running: impl Iterator<Item = &'a String>) -> u64 {
+    let listed = lines.iter().flat_map(|line| &line.groups);
+    let groups: BTreeSet<_> = listed.map(|part| &part.group).chain(running).collect();
+
+    let incomplete = lines.iter().filter(|line| line.groups.len() < groups.len());
+    incomplete.map(|line| line.events).sum()
+}
+
 #[cfg(test)]
 mod tests {
+    use callboard_pubsub_core::shard::directory::SubscriberOffer;
+    use callboard_types::NodeId;
+
     use super::*;
+
+    #[test]
+    fn events_are_unassigned_in_the_shards_where_a_running_or_registered_group_has_no_cursor() {
+        let offer = SubscriberOffer {
+            namespace: "prod".into(),
+            pubsub: "p".into(),
+            topic: "a".into(),
+            group: "g".into(),
+            ..SubscriberOffer::default()
+        };
+        let directory = SubscriberDirectory::new([(NodeId(1), offer)]);
+        let line = |events, groups: &[&str]| TopicLine {
+            events,
+            groups: Vec::from_iter(groups.iter().map(|group| ConsumerGroupLine {
+                group: (*group).to_owned(),
+                ..ConsumerGroupLine::default()
+            })),
+            ..topic_line(&TopicKey::new("prod", "p", "a"))
+        };
+        let unassigned =
+            |lines: [TopicLine; 2]| sum_by_topic(lines, &directory).topics[0].unassigned;
+
+        assert_eq!(unassigned([line(1, &["g"]), line(2, &["g"])]), 0);
+        assert_eq!(unassigned([line(1, &[]), line(2, &[])]), 3);
+        assert_eq!(unassigned([line(1, &["g"]), line(0, &["registered"])]), 1);
+    }
 
     #[test]
     fn topics_beyond_the_limit_share_one_name_and_those_with_groups_keep_theirs() {

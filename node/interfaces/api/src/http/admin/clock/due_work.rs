@@ -68,7 +68,7 @@ impl WorkSurvey {
         }));
     }
 
-    /// Adds the delayed events, and the lag of the groups that have a subscriber.
+    /// Adds the delayed events, and those that a group has yet to handle.
     pub fn add_topics(&mut self, topics: &[TopicLine], now: Timestamp) {
         for line in topics {
             let topic = &line.topic;
@@ -92,8 +92,8 @@ impl WorkSurvey {
                 });
             }
 
-            let groups = line.groups.iter();
-            for group in groups.filter(|group| group.lag > 0 && group.subscribers > 0) {
+            // Even without a subscriber: gossip may not have brought that of a new node yet.
+            for group in line.groups.iter().filter(|group| group.lag > 0) {
                 self.open.insert(WorkItem {
                     name: format!("events of topic {topic} for {}", group.group),
                     progress: (group.lag, line.events),
@@ -226,7 +226,20 @@ mod tests {
     }
 
     #[test]
-    fn topics_count_with_their_delayed_events_and_the_lag_of_subscribers() {
+    fn the_first_event_of_a_shard_is_awaited_before_it_counts_as_lag() {
+        let topic = TopicLine {
+            events: 1,
+            unassigned: 1,
+            ..TopicLine::default()
+        };
+        let mut work = WorkSurvey::default();
+        work.add_topics(&[topic], NOW);
+
+        assert!(WorkWatch::new(Duration::from_secs(5)).is_waiting(&work, Instant(0)));
+    }
+
+    #[test]
+    fn topics_count_with_their_delayed_events_and_the_lag_of_their_groups() {
         let group = |name: &str, subscribers, lag| ConsumerGroupLine {
             group: name.to_owned(),
             subscribers,
@@ -239,7 +252,7 @@ mod tests {
             groups,
             ..TopicLine::default()
         };
-        let groups = vec![group("done", 1, 0), group("gone", 0, 3), group("a", 1, 3)];
+        let groups = vec![group("done", 1, 0), group("a", 0, 3)];
 
         let mut work = survey(&[reminder("later", 300, 0)]);
         work.add_topics(&[topic("x", 200, groups), topic("y", 100, vec![])], NOW);
