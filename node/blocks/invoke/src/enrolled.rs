@@ -19,7 +19,7 @@ use callboard_types::{GatewayIdentity, GatewayRole, NodeId};
 use http::header::{HeaderName, HeaderValue};
 use http::{HeaderMap, Request};
 
-use super::headers::CLUSTER;
+use super::headers::{CLUSTER, value_or_empty};
 
 /// The prefix of the headers that only nodes may set.
 const INTERNAL_PREFIX: &str = "callboard-";
@@ -55,14 +55,8 @@ pub(crate) fn restrict_headers(headers: &mut HeaderMap, gateway: &GatewayIdentit
     }
     headers.extend(kept);
 
-    for (name, text) in [
-        (CALLER_APP_ID, caller),
-        (CALLER_NAMESPACE, gateway.namespace.as_str()),
-    ] {
-        let value = HeaderValue::from_bytes(text.as_bytes())
-            .unwrap_or_else(|_| HeaderValue::from_static(""));
-        headers.insert(name, value);
-    }
+    headers.insert(CALLER_APP_ID, value_or_empty(caller));
+    headers.insert(CALLER_NAMESPACE, value_or_empty(&gateway.namespace));
 }
 
 /// Filters the metadata of a proxied gRPC call, which otherwise passes unchanged.

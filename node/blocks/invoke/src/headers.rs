@@ -24,6 +24,13 @@ pub(crate) const CLUSTER: HeaderName = HeaderName::from_static("callboard-cluste
 /// Names the callee. In a proxied gRPC call, it takes precedence over `dapr-app-id`.
 pub const CALLEE_APP_ID: HeaderName = HeaderName::from_static("dapr-callee-app-id");
 
+/// Converts a name to a header value. The value is empty if `text` has a control character.
+///
+/// Unlike `HeaderValue::from_str`, this accepts text that is not ASCII.
+pub(crate) fn value_or_empty(text: &str) -> HeaderValue {
+    HeaderValue::from_bytes(text.as_bytes()).unwrap_or_else(|_| HeaderValue::from_static(""))
+}
+
 /// The caller and the callee of an invocation.
 #[derive(Debug, Clone)]
 pub(crate) struct CallParties {
@@ -45,23 +52,19 @@ impl CallerMachine {
         } else {
             ip.to_string()
         };
-        let value = |text: String| {
-            HeaderValue::try_from(text.into_bytes())
-                .unwrap_or_else(|_| HeaderValue::from_static(""))
-        };
 
         Self([
             (
                 HeaderName::from_static("x-forwarded-for"),
-                value(ip.to_string()),
+                value_or_empty(&ip.to_string()),
             ),
             (
                 HeaderName::from_static("x-forwarded-host"),
-                value(host.to_owned()),
+                value_or_empty(host),
             ),
             (
                 FORWARDED,
-                value(format!("for={node};by={node};host={host}")),
+                value_or_empty(&format!("for={node};by={node};host={host}")),
             ),
         ])
     }

@@ -19,12 +19,11 @@ use callboard_resources::{LiveResources, ResourcePart};
 use callboard_telemetry::stats::response_status;
 use callboard_telemetry::traces::span;
 use callboard_telemetry::traces::span::Span;
-use http::header::HeaderValue;
 use http::{HeaderMap, Request, Response};
 
 use super::callbacks::{refusal, refuse_callback};
 use super::failure::InClusterError;
-use super::headers::{self, CallParties};
+use super::headers::{self, CallParties, value_or_empty};
 use super::request::CallOrigin;
 use super::{access, identity, redirects};
 use crate::metrics::InvocationMetrics;
@@ -46,20 +45,14 @@ pub struct LocalApp {
 
 impl LocalApp {
     pub fn new(config: &Config, channel: AppChannel, resources: Arc<LiveResources>) -> Self {
-        // The configuration has already been checked for characters that are not allowed in
-        // headers.
-        let header_value = |text: &str| {
-            HeaderValue::from_bytes(text.as_bytes())
-                .unwrap_or_else(|_| HeaderValue::from_static(""))
-        };
         let app_id = config.app_id.clone();
         let namespace = config.namespace.clone();
 
         Self {
             parties: CallParties {
-                caller: header_value(&app_id),
-                caller_namespace: header_value(&namespace),
-                callee: header_value(&app_id),
+                caller: value_or_empty(&app_id),
+                caller_namespace: value_or_empty(&namespace),
+                callee: value_or_empty(&app_id),
             },
             app_id,
             namespace,
@@ -201,9 +194,7 @@ impl LocalApp {
     /// Writes the headers for another node: caller, callee and trust domain. The callee is named
     /// without its namespace.
     pub fn set_caller_headers(&self, origin: CallOrigin, headers: &mut HeaderMap, target: &str) {
-        let callee = target.split('.').next().unwrap_or(target);
-        let callee = HeaderValue::from_bytes(callee.as_bytes())
-            .unwrap_or_else(|_| HeaderValue::from_static(""));
+        let callee = value_or_empty(target.split('.').next().unwrap_or(target));
         let caller = match origin {
             CallOrigin::App => self.parties.caller.clone(),
             CallOrigin::Ingress => identity::INGRESS,

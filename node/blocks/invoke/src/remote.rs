@@ -47,7 +47,7 @@ use tokio::sync::watch;
 
 pub use super::app_service::AppService;
 use super::enrolled::IntendedCallee;
-use super::headers::{CLUSTER, CallerMachine, append_forwarded};
+use super::headers::{CLUSTER, CallerMachine, append_forwarded, value_or_empty};
 use super::identity;
 
 /// Calls with the same key go to the same instance.
@@ -109,8 +109,7 @@ impl RemoteApps {
         links: &NodeLinks,
         tasks: &Tasks,
     ) -> Self {
-        let cluster = HeaderValue::from_str(&cluster.to_string())
-            .unwrap_or_else(|_| HeaderValue::from_static(""));
+        let cluster = value_or_empty(&cluster.to_string());
         Self {
             node,
             machine,
