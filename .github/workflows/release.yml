@@ -39,6 +39,13 @@ jobs:
     container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v5
+      # The wheel is tried out with a newer Python than the container has.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+          environment-name: release
+          create-args: python=3.14
+      - run: echo "$MAMBA_ROOT_PREFIX/envs/release/bin" >>"$GITHUB_PATH"
       - run: make package
       - uses: actions/upload-artifact@v4
         with:

@@ -9,6 +9,7 @@
     <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <target>target</target>
+    <!-- The latest release in which dapr-sdk-actors and dapr-sdk-springboot resolve. -->
     <dapr.version>1.16.1</dapr.version>
   </properties>
   <dependencyManagement>
@@ -45,5 +46,12 @@
   </dependencies>
   <build>
     <directory>${target}</directory>
+    <plugins>
+      <!-- The default of Debian's Maven ignores maven.compiler.release. -->
+      <plugin>
+        <artifactId>maven-compiler-plugin</artifactId>
+        <version>3.16.0</version>
+      </plugin>
+    </plugins>
   </build>
 </project>

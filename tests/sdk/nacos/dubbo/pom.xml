@@ -29,5 +29,12 @@
   </dependencies>
   <build>
     <directory>${target}</directory>
+    <plugins>
+      <!-- The default of Debian's Maven ignores maven.compiler.release. -->
+      <plugin>
+        <artifactId>maven-compiler-plugin</artifactId>
+        <version>3.16.0</version>
+      </plugin>
+    </plugins>
   </build>
 </project>
