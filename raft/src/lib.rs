@@ -60,13 +60,15 @@
 //!   (`state/partition_tables.rs`, `forget_old_writes`).
 //! - A replica that has acknowledged a coalesced heartbeat helps no candidate during the lease
 //!   (`vote_promise.rs`, checked in `group/server.rs` and `network/client.rs`).
-//! - No response to an append counts for the lease as the response to a later one
-//!   (`network/pipeline.rs`, `on_success`).
+//! - A leadership transfer overrides the lease only of the leader that has asked for it
+//!   (`group/server.rs`, `handle_vote`).
 //! - A replica whose log has less than its mark (the log's end, recorded in a separate file) votes
 //!   only for nodes that have those entries; an only voter does not start (`log/marked_log.rs`,
 //!   `check_end` in `group/replica.rs`).
 //! - A replica accepts nothing from a leader that lacks committed entries (`group/replica.rs`,
 //!   `may_follow`).
+//! - Committed entries that wait to be applied hold no command in memory
+//!   (`log/command_loader.rs`).
 //! - A log is purged only up to what the state has on disk (`group/flusher.rs`).
 //! - A log is kept while a transfer that needs it makes progress, but within its share of the disk
 //!   (`network/transfers.rs`, `limit_purge`).

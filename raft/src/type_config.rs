@@ -30,12 +30,13 @@ use crate::error::StartError;
 pub type LogId = LogIdOf<TypeConfig>;
 pub type LeaderId = leader_id_std::LeaderId<u64, u64>;
 /// A term, the replica that got the vote in it, and whether a quorum has granted it.
-pub type Vote = openraft::Vote<LeaderId>;
+pub type Vote = openraft::impls::Vote<LeaderId>;
 /// The content of an entry: a proposal, a membership, or a leader's blank first entry.
-pub type EntryPayload = openraft::EntryPayload<LogProposal, u64, ReplicaMember>;
+pub type EntryPayload = openraft::impls::EntryPayload<LogProposal, GroupMembership>;
 /// A log id with its payload.
 pub type RaftEntry = openraft::alias::EntryOf<TypeConfig>;
-pub type GroupMembership = openraft::Membership<u64, ReplicaMember>;
+pub type GroupMembership = openraft::impls::Membership<u64, ReplicaMember>;
+pub type MembershipChange = openraft::impls::ChangeMembers<u64, ReplicaMember>;
 /// A membership with the log id of its entry.
 pub type StoredMembership = StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = SnapshotMetaOf<TypeConfig>;
@@ -52,9 +53,10 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = GroupMembership;
+    type MembershipEdit = MembershipChange;
     type Payload = EntryPayload;
-    type Entry =
-        openraft::Entry<<LeaderId as openraft::vote::RaftLeaderId>::Committed, EntryPayload>;
+    type Entry = openraft::alias::DefaultEntryOf<Self>;
     type AsyncRuntime = TokioRuntime;
     type Responder<T>
         = ProposalReply<T>
@@ -177,8 +179,8 @@ const STATE_MACHINE_CHANNEL_SIZE: u64 = 8_192;
 /// Builds openraft's settings for one group.
 ///
 /// openraft itself never starts a snapshot or a purge: only the flusher of the node knows which
-/// applied entries are on disk. A restarted leader does not resume its term, since its state rows
-/// may be older than what it had served.
+/// applied entries are on disk. It also sends no heartbeat and starts no election until
+/// [`GroupReplica::supervise`](crate::group::replica::GroupReplica::supervise) asks for it.
 pub fn raft_config(
     group: GroupId,
     timing: ElectionTiming,
@@ -186,13 +188,14 @@ pub fn raft_config(
     let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
     let config = openraft::Config {
         cluster_name: group.to_string(),
-        // openraft waits this long for the response to a heartbeat. Heartbeats are sent more often
-        // ([`GroupReplica::supervise`](crate::group::replica::GroupReplica::supervise)); otherwise
-        // a response that takes longer than one interval would never count.
+        // This is only the timeout of a heartbeat. Heartbeats are sent more often; otherwise a
+        // response that takes longer than one interval would never count.
         heartbeat_interval: millis(timing.election_min * 3 / 4),
         election_timeout_min: millis(timing.election_min),
         election_timeout_max: millis(timing.election_max),
         heartbeat_min_interval: Some(0),
+        enable_tick: false,
+        enable_elect: false,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
         // A node may start with an older copy of its data. The leader must not fail because of
@@ -209,7 +212,6 @@ pub fn raft_config(
         api_channel_size: Some(API_CHANNEL_SIZE),
         notification_channel_size: Some(NOTIFICATION_CHANNEL_SIZE),
         state_machine_channel_size: Some(STATE_MACHINE_CHANNEL_SIZE),
-        api_batch_linger_ms: 0,
         ..openraft::Config::default()
     };
 

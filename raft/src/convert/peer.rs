@@ -9,8 +9,8 @@ use callboard_proto::raft;
 use callboard_storage::Error;
 use callboard_types::GroupId;
 use openraft::raft::{
-    AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, ConflictHint, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
 use super::{FromDisk, Invalid, ReadAs, Storable, Stored, ToDisk, corrupt, required};
@@ -75,14 +75,12 @@ pub enum ReplicaRequest {
 }
 
 /// The receiver's response to an append.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AppendResponse {
     /// The entries are on the receiver's disk.
     Success,
-    /// The receiver is missing the preceding entry. `log_end` is the index after its last entry.
-    Conflict {
-        log_end: u64,
-    },
+    /// The receiver is missing the preceding entry. The hint describes its log.
+    Conflict(ConflictHint<TypeConfig>),
     HigherVote(Vote),
 }
 
@@ -270,12 +268,11 @@ fn log_id_to_proto(id: Option<&LogId>) -> Option<callboard_proto::disk::LogId> {
 }
 
 fn vote_from_proto(request: raft::VoteRequest) -> Result<VoteRequest<TypeConfig>, Invalid> {
-    let mut out = VoteRequest::new(
-        read_required("vote", request.vote)?,
-        log_id_from_proto(request.last_log)?,
-    );
-    out.leadership_transfer = request.transfer;
-    Ok(out)
+    Ok(VoteRequest {
+        vote: read_required("vote", request.vote)?,
+        last_log_id: log_id_from_proto(request.last_log)?,
+        leadership_transfer_from: request.transfer_from.map(Vote::from_disk).transpose()?,
+    })
 }
 
 /// Builds an append from the header of `request` and from `entries`, which the caller has already
@@ -298,7 +295,7 @@ pub fn vote_to_proto(request: &VoteRequest<TypeConfig>) -> raft::VoteRequest {
     raft::VoteRequest {
         vote: Some(request.vote.to_disk()),
         last_log: log_id_to_proto(request.last_log_id.as_ref()),
-        transfer: request.leadership_transfer,
+        transfer_from: request.leadership_transfer_from.as_ref().map(Vote::to_disk),
     }
 }
 
@@ -369,14 +366,14 @@ impl ReplicaResponse {
 fn append_response_to_proto(response: &AppendResponse) -> raft::Appended {
     use raft::appended::Result as Out;
 
-    let (result, log_end) = match response {
-        AppendResponse::Success => (Out::Success(raft::Nothing {}), 0),
-        AppendResponse::Conflict { log_end } => (Out::Conflict(raft::Nothing {}), *log_end),
-        AppendResponse::HigherVote(vote) => (Out::Higher(vote.to_disk()), 0),
+    let (result, samples) = match response {
+        AppendResponse::Success => (Out::Success(raft::Nothing {}), &[][..]),
+        AppendResponse::Conflict(hint) => (Out::Conflict(raft::Nothing {}), &hint.log_ids[..]),
+        AppendResponse::HigherVote(vote) => (Out::Higher(vote.to_disk()), &[][..]),
     };
     raft::Appended {
         result: Some(result),
-        log_end,
+        samples: samples.iter().map(LogId::to_disk).collect(),
     }
 }
 
@@ -410,9 +407,10 @@ fn decode_response(response: raft::Answer) -> Result<ReplicaResponse, Invalid> {
             use raft::appended::Result as In;
             ReplicaResponse::Appended(match required("result", appended.result)? {
                 In::Success(raft::Nothing {}) => AppendResponse::Success,
-                In::Conflict(raft::Nothing {}) => AppendResponse::Conflict {
-                    log_end: appended.log_end,
-                },
+                In::Conflict(raft::Nothing {}) => {
+                    let samples = appended.samples.into_iter().map(LogId::from_disk);
+                    AppendResponse::Conflict(ConflictHint::new(samples.collect::<Result<_, _>>()?))
+                }
                 In::Higher(vote) => AppendResponse::HigherVote(vote.read()?),
             })
         }

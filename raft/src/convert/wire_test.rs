@@ -12,7 +12,8 @@ use callboard_proto::raft::message::Body;
 use callboard_proto::raft::{SnapshotChunk, SnapshotEnd};
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
 use openraft::raft::{
-    AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, ConflictHint, TransferLeaderError, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 
 use super::Storable;
@@ -71,7 +72,7 @@ fn meta() -> SnapshotMeta {
 
 fn vote_request(transfer: bool) -> VoteRequest<TypeConfig> {
     let mut request = VoteRequest::new(vote(), Some(log_id(3, 300)));
-    request.leadership_transfer = transfer;
+    request.leadership_transfer_from = transfer.then(vote);
     request
 }
 
@@ -132,6 +133,7 @@ fn answers() -> Vec<(&'static str, ReplicaResponse)> {
         expected: None,
         actual: Some(log_id(3, 299)),
     };
+    let samples = vec![log_id(2, 5), log_id(3, 7)];
     vec![
         (
             "appended",
@@ -139,11 +141,11 @@ fn answers() -> Vec<(&'static str, ReplicaResponse)> {
         ),
         (
             "conflict",
-            ReplicaResponse::Appended(AppendResponse::Conflict { log_end: 0 }),
+            ReplicaResponse::Appended(AppendResponse::Conflict(ConflictHint::new(Vec::new()))),
         ),
         (
             "conflict with a log",
-            ReplicaResponse::Appended(AppendResponse::Conflict { log_end: 7 }),
+            ReplicaResponse::Appended(AppendResponse::Conflict(ConflictHint::new(samples))),
         ),
         (
             "higher vote",

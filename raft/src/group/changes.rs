@@ -12,7 +12,8 @@
 //! Voters respect a leader's lease, with two exceptions: an election that the leader itself has
 //! asked for, and a voter that has become the only one and elects itself. Before both, this replica
 //! gives up the leadership ([`GroupReplica::stop_leading`]): no owner lease of that term is valid
-//! from then on.
+//! from then on. Voters also let the leader itself win again during its lease. It campaigns only
+//! after a restart or after its term has ended, so it has no owner lease then.
 //!
 //! # Sources
 //!
@@ -25,13 +26,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_types::{NodeId, ReplicaId};
+use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::{ChangeMembers, RaftMetrics};
 
 use super::replica::{CORE_ENDED, GroupReplica};
 use crate::error::ChangeError;
-use crate::type_config::{ReplicaMember, TypeConfig};
+use crate::type_config::{MembershipChange, ReplicaMember, TypeConfig};
 
 /// How long a caller waits for a change. The change may still happen after that.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,8 +44,6 @@ const CHANGE_STEPS: usize = 3;
 const MAX_TRANSFER_LAG: u64 = 64;
 /// How long a transfer waits for the next leader to get within `MAX_TRANSFER_LAG` entries.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-
-type MembershipChange = ChangeMembers<u64, ReplicaMember>;
 
 impl GroupReplica {
     /// Adds a replica that follows the log without a vote.
@@ -427,7 +426,10 @@ impl GroupReplica {
                 error @ (ChangeMembershipError::EmptyMembership(_)
                 | ChangeMembershipError::LearnerNotFound(_)
                 | ChangeMembershipError::UnsupportedMembershipTransition(_)
-                | ChangeMembershipError::NodeMetadataChanged(_)) => self.refusal(error.to_string()),
+                | ChangeMembershipError::NodeMetadataChanged(_)
+                | ChangeMembershipError::UnprovenReadWriteIntersection(_)
+                | ChangeMembershipError::WriteVoterWithoutReceiveLogs(_)
+                | ChangeMembershipError::UserDefined(_)) => self.refusal(error.to_string()),
             },
         }
     }

@@ -12,7 +12,7 @@
 //! # After a start
 //!
 //! A replica that had voted before it stopped may have acknowledged its leader a moment before, and
-//! openraft does not remember that. This leader is the replica of its last vote: when it gave that
+//! no record on disk says so. This leader is the replica of its last vote: when it gave that
 //! vote, it had confirmed no other lease that still ran. For the length of a lease the replica is
 //! *bound* to it: it votes for no other replica, and does not campaign itself, so that the leader's
 //! lease holds even if voters restart. The former leader campaigns at once, so a cluster that
@@ -46,6 +46,7 @@ use callboard_storage::StateDb;
 use callboard_types::{GroupId, NodeId, Timestamp};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
+use openraft::metrics::RaftServerMetrics;
 use openraft::raft::ClientWriteResponse;
 use openraft::{ReadPolicy, ServerState, StorageHelper};
 use parking_lot::Mutex;
@@ -57,6 +58,7 @@ use super::proposal_queue::{CoreEnded, ProposalQueue};
 use super::quiescence::CoalescedAck;
 use super::snapshot_transfer::{IncomingSnapshot, SnapshotStaging};
 use crate::error::{ProposeError, StartError};
+use crate::log::command_loader::CommandLoader;
 use crate::log::log_store::{LogShared, LogStore};
 use crate::network::RaftTransport;
 use crate::network::link::GroupNetwork;
@@ -75,6 +77,7 @@ use crate::type_config::{
 use crate::vote_promise::VotePromise;
 
 pub type Raft = openraft::Raft<TypeConfig, StateStore>;
+type ServerMetrics = RaftServerMetrics<TypeConfig>;
 
 /// How long a start waits for a group whose only voter is here.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -202,6 +205,7 @@ impl GroupReplica {
             state.clone(),
             rules,
         )?;
+        machine.load_commands_with(CommandLoader::new(log.clone()));
         let lost = check_end(&mut log, &mut machine, &state).await?;
         let has_dropped_entries = AtomicBool::new(log.is_marked_dropped());
 
@@ -427,9 +431,8 @@ impl GroupReplica {
             && metrics.membership_config.nodes().count() == 1
     }
 
-    /// Campaigns at once if this replica is the only voter, since no other leader can have a lease,
-    /// and waits until everything in the log has been applied; [`GroupReplica::supervise`] must be
-    /// running. Does nothing if there are other voters.
+    /// Waits until this replica leads and has applied its whole log, if it is the only voter. Does
+    /// nothing if there are other voters. [`GroupReplica::supervise`] must be running.
     pub async fn lead_alone(&self) -> Result<(), StartError> {
         // The first metrics are from before the start, so this reads the voters from Raft's own
         // state.
@@ -444,12 +447,6 @@ impl GroupReplica {
             return Ok(());
         }
 
-        let with_pre_vote = false;
-        self.raft
-            .trigger()
-            .elect(with_pre_vote)
-            .await
-            .map_err(|error| self.start_error(error))?;
         let wait = self.raft.wait(Some(START_TIMEOUT));
         wait.state(ServerState::Leader, "the only voter leads")
             .await
@@ -538,9 +535,10 @@ impl GroupReplica {
     /// a handle of the group exists, so a caller that waits only for the response could wait
     /// forever. A response that comes shortly after the end still counts.
     pub async fn wait_for_response<T>(&self, response: impl Future<Output = T>) -> Option<T> {
-        let mut server = self.raft.server_metrics();
+        // Any channel of the core closes at its end. This one rarely changes before.
+        let mut vote = self.raft.watch_vote_progress();
         let ended = async {
-            while server.changed().await.is_ok() {}
+            while vote.changed().await.is_ok() {}
             tokio::time::sleep(RESPONSE_GRACE_PERIOD).await;
         };
 
@@ -607,66 +605,37 @@ impl GroupReplica {
     /// Keeps [`GroupReplica::leading`] up to date until the group stops, and returns why it
     /// stopped.
     ///
-    /// `changed` wakes at each change of a role, a leader or a membership. While this
-    /// replica leads, it sends the heartbeats, unless the group is quiescent. openraft's own clock
-    /// ticks often and a node has many groups, so it runs only at a voter that has not heard from a
-    /// leader for longer than a heartbeat.
+    /// `changed` wakes at each change of a role, a leader or a membership. While this replica
+    /// leads, it sends the heartbeats. While it is another voter, it decides when it may campaign.
     pub async fn supervise(self: Arc<Self>, changed: watch::Sender<u64>) -> String {
-        let mut server = self.raft.server_metrics();
-        let bound_until = self
-            .former_lease
-            .map(|lease| tokio::time::Instant::from_std(lease.until));
+        let replica = self.state.replica;
+        let mut metrics = self.raft.server_metrics();
 
         loop {
-            let (leads, sends_heartbeats, may_lead, is_only_voter) = {
-                let server = server.borrow_watched();
-                let replica = self.state.replica;
-                let is_voter = server
-                    .membership_config
-                    .voter_ids()
-                    .any(|voter| voter == replica)
-                    || server
-                        .committed_membership_config
-                        .voter_ids()
-                        .any(|voter| voter == replica);
-                let leads = server.state.is_leader();
-                let sends_heartbeats = leads && server.membership_config.nodes().count() > 1;
-                let is_only_voter =
-                    has_sole_voter(server.membership_config.get_joint_config(), replica);
-                (leads, sends_heartbeats, is_voter && !leads, is_only_voter)
-            };
-
+            let server = without_contact(&metrics.borrow_watched());
+            let leads = server.state.is_leader();
             self.leading
                 .send_if_modified(|leading| std::mem::replace(leading, leads) != leads);
             changed.send_modify(|changes| *changes += 1);
 
-            let has_just_started = self.former_leader().is_some();
-            // The only voter may campaign at once, even if its former leader still sends messages.
-            self.raft.runtime_config().elect(if is_only_voter {
-                !self.must_not_campaign()
-            } else {
-                self.may_time_out()
-            });
-            let monitors_leader = may_lead && !is_only_voter;
-            if !monitors_leader {
-                self.raft.runtime_config().tick(may_lead);
+            let sends_heartbeats = leads && server.membership_config.nodes().count() > 1;
+            let is_voter = [
+                &server.membership_config,
+                &server.committed_membership_config,
+            ]
+            .iter()
+            .any(|members| members.voter_ids().any(|voter| voter == replica));
+            let may_lead = is_voter && !leads;
+            if !may_lead {
+                self.enable_election_timer(false);
             }
 
-            // Also wake when the former lease expires, because the replica may campaign from then
-            // on.
-            let next_change = async {
-                match bound_until.filter(|_| has_just_started) {
-                    Some(until) => tokio::time::timeout_at(until, server.changed())
-                        .await
-                        .unwrap_or(Ok(())),
-                    None => server.changed().await,
-                }
-            };
+            let has_changed = |next: &ServerMetrics| without_contact(next) != server;
             let update = tokio::select! {
                 biased;
-                update = next_change => update,
+                update = metrics.wait_until(has_changed) => update,
                 never = self.heartbeat_loop(), if sends_heartbeats => match never {},
-                never = self.monitor_leader(), if monitors_leader => match never {},
+                never = self.election_loop(&server), if may_lead => match never {},
             };
 
             if update.is_err() {
@@ -702,36 +671,50 @@ impl GroupReplica {
         }
     }
 
-    /// Runs openraft's election clock while the leader is unresponsive. A former leader that has
-    /// just restarted campaigns at once.
-    async fn monitor_leader(&self) -> Infallible {
-        loop {
-            // openraft's clock must run before the earliest election, whose time also counts from
-            // the last message.
-            let is_leader_overdue =
-                self.last_leader_contact.lock().elapsed() > self.timing.heartbeat * 3 / 2;
-            self.raft.runtime_config().elect(self.may_time_out());
-            self.raft.runtime_config().tick(is_leader_overdue);
+    /// Checks at each beat whether this voter may campaign.
+    ///
+    /// In two cases it does not wait for the election timeout:
+    ///
+    /// - It is the only voter. The timeout may never come, because its former leader goes on
+    ///   sending heartbeats.
+    /// - It was the leader, and has just restarted. Its followers will vote for it.
+    async fn election_loop(&self, server: &ServerMetrics) -> Infallible {
+        let replica = self.state.replica;
+        let is_only_voter = has_sole_voter(server.membership_config.get_joint_config(), replica);
 
-            let is_follower =
-                self.raft.server_metrics().borrow_watched().state == ServerState::Follower;
-            if is_follower
-                && self.former_leader() == Some(self.state.replica)
+        loop {
+            if server.state == ServerState::Follower
+                && (is_only_voter || self.former_leader() == Some(replica))
                 && !self.is_missing_entries()
             {
-                let with_pre_vote = true;
                 // The pre-vote changes nothing if there is another leader. If the group has
                 // stopped, `supervise` notices that.
+                let with_pre_vote = !is_only_voter;
                 let _ = self.raft.trigger().elect(with_pre_vote).await;
             }
+
+            // In a quiescent group, openraft's timeout has passed long ago, and all voters get here
+            // at the same beat. Without a random delay, they would split the votes.
+            if self.may_time_out() && !self.raft.runtime_config().is_elect_enabled() {
+                tokio::time::sleep((self.timing.heartbeat / 2).mul_f64(rand::random())).await;
+            }
+            self.enable_election_timer(self.may_time_out());
 
             next_beat(self.timing.heartbeat).await;
         }
     }
 
+    fn enable_election_timer(&self, is_enabled: bool) {
+        // Each call of `elect` wakes the Raft core.
+        let config = self.raft.runtime_config();
+        if config.is_elect_enabled() != is_enabled {
+            config.elect(is_enabled);
+        }
+    }
+
     /// Whether openraft's election timeout may start an election. It has not seen the coalesced
     /// heartbeats, so after them this waits as openraft would: for the lease, and then for the
-    /// timeout. `monitor_leader` checks up to one beat later.
+    /// timeout. `election_loop` checks up to one beat later.
     fn may_time_out(&self) -> bool {
         let timeout = self
             .timing
@@ -785,6 +768,14 @@ impl GroupReplica {
                 "could not save up to where the log is committed"
             );
         }
+    }
+}
+
+/// Copies the metrics without the time of the leader's last message, which each append changes.
+fn without_contact(server: &ServerMetrics) -> ServerMetrics {
+    ServerMetrics {
+        last_leader_contact: None,
+        ..server.clone()
     }
 }
 

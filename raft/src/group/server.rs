@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, ConflictHint, VoteRequest, VoteResponse};
 use tokio::time::Instant;
 
 use super::inner::GroupsInner;
@@ -21,7 +21,7 @@ use crate::convert::peer::{
     encode_acknowledged,
 };
 use crate::network::ReceiveError;
-use crate::type_config::{LogId, TypeConfig, next_index};
+use crate::type_config::{LogId, TypeConfig};
 
 /// How long a pipelined append waits for the entries before it. After that it gets a conflict, and
 /// is sent again.
@@ -150,12 +150,14 @@ async fn handle_vote(
     replica: &GroupReplica,
     request: VoteRequest<TypeConfig>,
 ) -> Result<ReplicaResponse, ReceiveError> {
-    if !request.leadership_transfer {
+    // Only the current leader can end its lease. A delayed transfer from an earlier leader counts
+    // as an ordinary election.
+    let is_transfer = request.leadership_transfer_from == Some(replica.vote());
+    if !is_transfer {
         check_vote(replica, &request)?;
     }
 
     let term = request.vote.leader_id.term;
-    let is_transfer = request.leadership_transfer;
     if !replica
         .promise
         .lock()
@@ -177,6 +179,17 @@ async fn handle_pre_vote(
     check_vote(replica, &request)?;
     if replica.promise.lock().holds(Instant::now()) {
         return Ok(not_granted(replica));
+    }
+
+    // After a start, openraft assumes that the former leader has a lease, and refuses every
+    // pre-vote. But it gives that leader the vote itself, so the leader need not wait.
+    let (vote, last) = (replica.vote(), replica.log.last());
+    let candidate = request.vote.leader_id.voted_for;
+    if replica.former_leader() == Some(candidate) && vote.leader_id.voted_for == candidate {
+        let is_granted = request.vote >= vote && request.last_log_id >= last;
+        return Ok(ReplicaResponse::Voted(VoteResponse::new(
+            vote, last, is_granted,
+        )));
     }
 
     let response = replica.call_core(replica.raft.pre_vote(request)).await;
@@ -209,14 +222,13 @@ async fn handle_append(
         .await
         .map_err(ReceiveError::Stopped)?
     {
-        AppendEntriesResponse::HigherVote(vote) => return Ok(AppendResponse::HigherVote(vote)),
-        // A partial success does not occur here: only the sending side produces one.
-        AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
-            AppendResponse::Success
+        Ok(_) => AppendResponse::Success,
+        Err(AppendError::HigherVote(vote)) => return Ok(AppendResponse::HigherVote(vote)),
+        Err(AppendError::Conflict { log_id: _, hint }) => {
+            // openraft always gives a hint. The last entry alone would be a valid one.
+            let last_entry = || ConflictHint::new(replica.log.last().into_iter().collect());
+            AppendResponse::Conflict(hint.unwrap_or_else(last_entry))
         }
-        AppendEntriesResponse::Conflict => AppendResponse::Conflict {
-            log_end: next_index(replica.log.last()).max(next_index(replica.state.last_applied())),
-        },
     };
 
     replica.record_leader_contact();

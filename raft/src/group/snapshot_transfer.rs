@@ -274,7 +274,7 @@ async fn apply_split_first(
         .call_core(replica.raft.append_entries(commit))
         .await
         .map_err(ReceiveError::Stopped)?
-        .is_success()
+        .is_ok()
     {
         let wait = replica.raft.wait(Some(IDLE_TIMEOUT));
         let applied = wait

@@ -32,6 +32,7 @@ use openraft::{OptionalSend, RaftTypeConfig};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use super::command_loader::without_command;
 use super::mark::contradicts;
 use super::marked_log::MarkedLog;
 use super::tail::{LogTail, TailBudget};
@@ -42,8 +43,8 @@ use crate::type_config::{LogId, RaftEntry, TypeConfig, Vote, log_term, next_inde
 /// The byte limit of one read from the disk, and of one append to another replica. The last entry
 /// may exceed it.
 const READ_BYTES: usize = 1 << 20;
-/// The maximum number of entries that a stream reads at a time.
-const STREAM_ENTRIES: u64 = 512;
+/// The maximum number of entries in one step of a long read.
+const STEP_ENTRIES: u64 = 512;
 /// The maximum number of attempts for a read that truncations interrupt.
 const READ_ATTEMPTS: usize = 8;
 
@@ -288,6 +289,12 @@ impl LogStore {
         self.shared.writer.submit(group, write, done).await;
     }
 
+    /// Reads the first entries of `range`, within [`STEP_ENTRIES`] and about [`READ_BYTES`].
+    pub async fn read_step(&self, range: Range<u64>) -> Result<Vec<RaftEntry>, Error> {
+        let end = range.end.min(range.start.saturating_add(STEP_ENTRIES));
+        self.read(range.start..end, READ_BYTES).await
+    }
+
     /// Reads the entries of `range` that the log holds: at least one, and then as many as fit into
     /// about `max_bytes`.
     async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<RaftEntry>, Error> {
@@ -418,8 +425,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             .map_err(|error| self.state.io_error(error))
     }
 
-    /// Reads in steps, because the entries that are committed at once after a long absence may not
-    /// fit into memory.
+    /// Reads the entries that are to be applied, without their commands (see `command_loader`).
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -429,13 +435,12 @@ impl RaftLogReader<TypeConfig> for LogStore {
     {
         let state = (self.clone(), to_half_open(&range));
         stream::try_unfold(state, |(log, range)| async move {
-            let step = range.start..range.end.min(range.start.saturating_add(STREAM_ENTRIES));
-            if step.is_empty() {
+            if range.is_empty() {
                 return Ok(None);
             }
 
             let entries = log
-                .read(step, READ_BYTES)
+                .read_step(range.clone())
                 .await
                 .map_err(|error| log.state.io_error(error))?;
             let Some(last) = entries.last().map(|entry| entry.log_id.index) else {
@@ -443,7 +448,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             };
 
             Ok::<_, io::Error>(Some((
-                stream::iter(entries.into_iter().map(Ok)),
+                stream::iter(entries.into_iter().map(without_command).map(Ok)),
                 (log, last + 1..range.end),
             )))
         })

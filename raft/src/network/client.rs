@@ -1,4 +1,4 @@
-//! Sends the Raft messages of a group: openraft's network trait over a
+//! Sends the Raft messages of a group: openraft's network traits over a
 //! [`RaftTransport`](super::RaftTransport).
 //!
 //! Votes and the request to take over are single messages. Appends go through an
@@ -8,19 +8,21 @@ use std::pin::pin;
 
 use callboard_proto::raft::message::Body;
 use futures_util::future::{BoxFuture, Either, select};
-use futures_util::stream::{self, BoxStream, Stream, StreamExt};
+use futures_util::stream::{BoxStream, Stream, StreamExt};
 use openraft::errors::{ReplicationClosed, StreamingError};
-use openraft::network::RPCOption;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+use openraft::network::{
+    Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
 };
-use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
+use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory};
 
+use super::RaftLane;
 use super::link::{GroupNetwork, ReplicaLink, RpcError};
 use super::pipeline::{AppendOutcome, AppendPipeline, AppendProgress};
 use super::snapshot_sender::SnapshotSender;
-use super::{RaftLane, TransportError};
 use crate::convert::peer::{ReplicaResponse, transfer_to_proto, vote_to_proto};
 use crate::state::snapshot::{GroupSnapshot, SnapshotChunks};
 use crate::type_config::{ReplicaMember, TypeConfig, Vote};
@@ -37,6 +39,14 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
         ReplicaClient {
             link,
             progress: AppendProgress::new(),
+            sends_heartbeats: false,
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, member: &ReplicaMember) -> ReplicaClient {
+        ReplicaClient {
+            sends_heartbeats: true,
+            ..self.new_client(target, member).await
         }
     }
 }
@@ -45,6 +55,8 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
 pub struct ReplicaClient {
     link: ReplicaLink,
     progress: AppendProgress,
+    /// Whether each stream of appends is a single heartbeat.
+    sends_heartbeats: bool,
 }
 
 impl ReplicaClient {
@@ -68,45 +80,30 @@ impl ReplicaClient {
     }
 }
 
-impl RaftNetworkV2<TypeConfig> for ReplicaClient {
-    type SnapshotData = SnapshotChunks;
-
-    /// The trait requires this, but openraft calls only `stream_append`.
-    async fn append_entries(
-        &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        let timeout = option.soft_ttl();
-        let outcome = self
-            .stream_append(stream::iter([request]), option)
-            .await?
-            .next()
-            .await;
-
-        let timed_out = || {
-            self.link
-                .to_rpc_error(RPCTypes::AppendEntries, timeout, TransportError::TimedOut)
-        };
-        let outcome = outcome.ok_or_else(timed_out)??;
-        Ok(outcome.map_or_else(
-            |refusal| Err(refusal).into(),
-            AppendEntriesResponse::PartialSuccess,
-        ))
-    }
-
+impl NetStreamAppend<TypeConfig> for ReplicaClient {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, AppendOutcome>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let outcomes = AppendPipeline::run(&self.link, &mut self.progress, input).boxed();
+        let outcomes = AppendPipeline::run(&self.link, &mut self.progress, input);
+        // openraft sends no further heartbeat while one is in flight. So a lost one must end before
+        // the lease does, which is sooner than the timeout of an append.
+        let outcomes = if self.sends_heartbeats {
+            outcomes
+                .take_until(tokio::time::sleep(option.hard_ttl()))
+                .boxed()
+        } else {
+            outcomes.boxed()
+        };
         Box::pin(std::future::ready(Ok(outcomes)))
     }
+}
 
+impl NetVote<TypeConfig> for ReplicaClient {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
@@ -117,7 +114,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         // replica.
         if !self.link.network.promise.lock().try_admit_vote(
             request.vote.leader_id.term,
-            request.leadership_transfer,
+            request.leadership_transfer_from.is_some(),
             tokio::time::Instant::now(),
         ) {
             return Ok(VoteResponse::new(request.vote, None, false));
@@ -135,6 +132,10 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         self.request_vote(Body::PreVote(vote_to_proto(&request)), &option)
             .await
     }
+}
+
+impl NetSnapshot<TypeConfig> for ReplicaClient {
+    type SnapshotData = SnapshotChunks;
 
     async fn full_snapshot(
         &mut self,
@@ -153,7 +154,9 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
             Either::Right((sent, _)) => sent.map(SnapshotResponse::new),
         }
     }
+}
 
+impl NetTransferLeader<TypeConfig> for ReplicaClient {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
@@ -174,6 +177,13 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         Err(self
             .link
             .to_rpc_error(RPCTypes::TransferLeader, option.soft_ttl(), error))
+    }
+}
+
+impl NetBackoff<TypeConfig> for ReplicaClient {
+    /// Uses openraft's default backoff.
+    fn backoff(&self) -> Option<Backoff> {
+        None
     }
 }
 

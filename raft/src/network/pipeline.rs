@@ -6,7 +6,7 @@
 //! With nothing in flight, it is sent at once. Otherwise the [`SendWindow`] must have capacity, and
 //! a small append must be some time after the last one ([`AppendProgress::spacing`]): many small
 //! appends cost more than one batch. The next append is taken from openraft only then, so it has
-//! all entries up to that moment.
+//! all entries up to that moment, and only if the log has grown.
 //!
 //! # Order
 //!
@@ -14,15 +14,6 @@
 //! waits for the entries before it (`group/server.rs`). If those do not come, the replica responds
 //! with a conflict. That says nothing about its log, so the pipeline only starts again. openraft
 //! gets the responses in the order of its requests.
-//!
-//! # The lease
-//!
-//! openraft counts the leader's lease, and the reads that a quorum confirms, from the time at which
-//! it has made an append. But it credits a response to the *last* append that ends with the
-//! acknowledged entry. If that is a later append without entries, the replica may never get it, and
-//! the lease would outlast the replica's promise. So a response is withheld while such an append
-//! follows it ([`AppendPipeline::on_success`]). To make that rare, the pipeline takes a further
-//! append only when the log has grown.
 //!
 //! # The commit index
 //!
@@ -40,7 +31,7 @@ use callboard_types::GroupId;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, Fuse, FuturesOrdered, Stream, StreamExt};
 use openraft::RPCTypes;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, ConflictHint};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -49,7 +40,7 @@ use super::window::SendWindow;
 use super::{RaftLane, TransportError};
 use crate::convert::Storable;
 use crate::convert::peer::{AppendResponse, ReplicaResponse, append_to_proto};
-use crate::type_config::{LogId, TypeConfig, Vote, log_id, log_term};
+use crate::type_config::{LogId, TypeConfig, Vote};
 
 /// The bytes in flight above which appends go over [`RaftLane::Bulk`], so that heartbeats do
 /// not wait for them.
@@ -59,7 +50,7 @@ const BULK_THRESHOLD_BYTES: usize = 256 << 10;
 const BATCH_BYTES: usize = 32 << 10;
 /// How long a replica may take for an append, beside the time for its bytes. TCP loses nothing, and
 /// a link notices by itself that it is dead. A shorter time would only send the entries twice when
-/// the link is full. openraft has a shorter limit of its own for a heartbeat.
+/// the link is full. A heartbeat has a shorter limit (`client.rs`).
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 /// The round-trip time below which a replica counts as near. A round trip to it costs a write less
 /// than a smaller batch would.
@@ -73,7 +64,7 @@ const COMMIT_DELAY: Duration = Duration::from_millis(50);
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
 /// The result of an append, as reported to openraft.
-pub type AppendOutcome = Result<StreamAppendResult<TypeConfig>, RpcError>;
+pub type AppendOutcome = Result<AppendResult<TypeConfig>, RpcError>;
 
 /// The leader's replication state for one replica, kept from one pipeline to the next.
 pub struct AppendProgress {
@@ -295,17 +286,17 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
             .on_response(sent.bytes, sent.sent_at, Instant::now());
 
         match response {
-            AppendResponse::Success => self.on_success(&sent),
-            AppendResponse::Conflict { log_end } => self.on_conflict(&sent, log_end),
+            AppendResponse::Success => Some(self.on_success(&sent)),
+            AppendResponse::Conflict(hint) => self.on_conflict(&sent, hint),
             AppendResponse::HigherVote(vote) => {
                 self.end();
-                Some(Ok(Err(StreamAppendError::HigherVote(vote))))
+                Some(Ok(Err(AppendError::HigherVote(vote))))
             }
         }
     }
 
-    /// Records an acknowledged append, and withholds its outcome if an empty append follows it.
-    fn on_success(&mut self, sent: &SentAppend) -> Option<AppendOutcome> {
+    /// Records an acknowledged append.
+    fn on_success(&mut self, sent: &SentAppend) -> AppendOutcome {
         self.progress.acknowledged = self.progress.acknowledged.max(sent.last);
         if let Some(last) = sent.last.filter(|_| !sent.is_empty()) {
             let key = self.link.transfer_key(&sent.vote);
@@ -318,20 +309,20 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
             {
                 // The log kept for this replica has grown too large. End the pipeline, because
                 // openraft purges no entries while it may still send them.
-                return Some(self.on_failure(sent, TransportError::Refused(outgrown.to_string())));
+                return self.on_failure(sent, TransportError::Refused(outgrown.to_string()));
             }
         }
 
-        // openraft would take this response for that of the next append, and count the lease from a
-        // later time. Nothing is lost by withholding it: the response to that append acknowledges
-        // the same entries.
-        let is_ambiguous = self.sent.front().is_some_and(SentAppend::is_empty);
-        (!is_ambiguous).then_some(Ok(Ok(sent.last)))
+        Ok(Ok(sent.last))
     }
 
-    /// Handles a conflict: the replica is missing the entry before the append. `log_end` is the
-    /// index after its last entry.
-    fn on_conflict(&mut self, sent: &SentAppend, log_end: u64) -> Option<AppendOutcome> {
+    /// Handles a conflict: the replica is missing the entry before the append. Without the `hint`,
+    /// openraft would search for the end of its log, one round trip after another.
+    fn on_conflict(
+        &mut self,
+        sent: &SentAppend,
+        hint: ConflictHint<TypeConfig>,
+    ) -> Option<AppendOutcome> {
         self.end();
         // A pipelined append may only have overtaken its predecessor, so its conflict is not
         // reported.
@@ -346,10 +337,10 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
             self.progress.acknowledged = None;
         }
 
-        // openraft uses only the index. Without the end of the log, it would search for it, one
-        // round trip after another.
-        let conflict = log_id(log_term(&previous), previous.index.min(log_end));
-        Some(Ok(Err(StreamAppendError::Conflict(conflict))))
+        Some(Ok(Err(AppendError::Conflict {
+            log_id: previous,
+            hint: Some(hint),
+        })))
     }
 
     fn on_failure(&mut self, sent: &SentAppend, error: TransportError) -> AppendOutcome {

@@ -32,6 +32,7 @@ use super::snapshot::{self, GroupSnapshot, SnapshotChunks};
 use super::state_machine::StateMachine;
 use super::write_batch::WriteBatch;
 use crate::convert::Storable;
+use crate::log::command_loader::CommandLoader;
 use crate::type_config::{
     EntryPayload, LogId, LogProposal, ProposalResponse, RaftEntry, SnapshotMeta, StoredMembership,
     TypeConfig,
@@ -51,6 +52,8 @@ pub struct StateStore {
     /// Whether a snapshot can be exported, which is false until there is anything to copy. If
     /// openraft finds no snapshot at startup, it requests one, and that needs a flush.
     has_snapshot: bool,
+    /// Reads the commands of entries. `None` only in tests that apply entries without a log.
+    commands: Option<CommandLoader>,
     /// Captures changes for backups. `None` in the meta group.
     tap: Option<ChangeTap>,
     /// Whether the batch that is not stored yet makes the child of a split.
@@ -76,9 +79,15 @@ impl StateStore {
             state,
             machine,
             has_snapshot: applied.is_some(),
+            commands: None,
             tap: None,
             has_fork: false,
         })
+    }
+
+    /// Sets the source of the commands, which openraft's entries lack.
+    pub fn load_commands_with(&mut self, loader: CommandLoader) {
+        self.commands = Some(loader);
     }
 
     /// Sets the tap that receives the changes of all entries while a backup runs.
@@ -309,7 +318,13 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         let mut unstored_entries = 0;
 
         while let Some(item) = entries.next().await {
-            let (entry, responder) = item?;
+            let (mut entry, responder) = item?;
+            if let Some(commands) = &mut self.commands {
+                let (following, _) = entries.size_hint();
+                let loaded = commands.load(entry, following).await;
+                entry = loaded.map_err(|error| self.state.io_error(error))?;
+            }
+
             let bytes_before = rows.bytes();
             let response = if self.state.is_witness() {
                 None

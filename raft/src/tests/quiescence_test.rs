@@ -100,9 +100,22 @@ async fn no_replica_of_a_quiescent_group_votes_for_another_leader() {
         },
         committed: false,
     };
-    let request = vote_to_proto(&VoteRequest::new(vote, Some(log_id(98, 999))));
+    let request = VoteRequest::new(vote, Some(log_id(98, 999)));
+
+    // An earlier leader has asked for this election, and the request was delayed.
+    let mut earlier_leader = cluster.partition(leader).replica().vote();
+    earlier_leader.leader_id.term -= 1;
+    let delayed_transfer = VoteRequest {
+        leadership_transfer_from: Some(earlier_leader),
+        ..request
+    };
+
     for number in 1..=3 {
-        for body in [Body::PreVote(request), Body::Vote(request)] {
+        for body in [
+            Body::PreVote(vote_to_proto(&request)),
+            Body::Vote(vote_to_proto(&request)),
+            Body::Vote(vote_to_proto(&delayed_transfer)),
+        ] {
             let response = cluster
                 .groups(number)
                 .receive(encode_message(P0, cluster.replica(number, P0).0, body))

@@ -4,12 +4,15 @@
 use callboard_machine::partition::PartitionResponse;
 use callboard_proto::raft::Append;
 use callboard_proto::raft::message::Body;
+use futures_util::TryStreamExt;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::storage::RaftLogReader;
 
 use super::cluster::{Cluster, P0, eventually, node};
 use super::*;
 use crate::convert::peer::{ReplicaResponse, append_to_proto, encode_message, vote_to_proto};
-use crate::type_config::{LeaderId, Vote, log_id};
+use crate::log::command_loader::CommandLoader;
+use crate::type_config::{EntryPayload, LeaderId, RaftEntry, Vote, log_id};
 use crate::{ProposeError, RaftLane, ReceiveError};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -167,6 +170,53 @@ async fn a_replica_that_has_lost_entries_gives_no_vote_until_it_has_them_again()
     .await;
     cluster.await_keys(follower, 0..20).await;
     ask(log_id(leader.term, 1)).await.expect("it answers");
+    cluster.shutdown().await;
+}
+
+/// openraft holds a whole batch in memory, however large it is.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn entries_wait_to_be_applied_without_their_commands() {
+    let cluster = Cluster::form(1, 1).await;
+    cluster.write(0..10).await;
+    let mut log = cluster.partition(1).replica().log.clone();
+    let stored = log.try_get_log_entries(..).await.unwrap();
+    let is_command = |entry: &RaftEntry| matches!(entry.payload, EntryPayload::Normal(_));
+    assert!(stored.iter().any(is_command));
+
+    let batch: Vec<_> = log.entries_stream(..).await.try_collect().await.unwrap();
+    assert!(!batch.iter().any(is_command));
+
+    // The steps of the loader end within the batch.
+    let mut loader = CommandLoader::new(log);
+    let mut loaded = Vec::new();
+    for entry in batch {
+        loaded.push(loader.load(entry, 2).await.unwrap());
+    }
+    assert_eq!(loaded, stored);
+
+    let replaced = RaftEntry {
+        log_id: log_id(99, 3),
+        payload: EntryPayload::Blank,
+    };
+    assert!(loader.load(replaced, 0).await.is_err());
+    cluster.shutdown().await;
+}
+
+/// Each change wakes the tasks that watch all groups of the node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_append_is_no_change_of_the_groups_of_its_follower() {
+    let cluster = Cluster::with_voters(3).await;
+    let leader = cluster.write(0..1).await;
+    let follower = leader % 3 + 1;
+    let changes = cluster.groups(follower).changes();
+    let before = *changes.borrow();
+
+    cluster.write(1..101).await;
+    cluster.await_keys(follower, 0..101).await;
+
+    // The last change of membership, or an election on a busy machine, may still count.
+    let counted = *changes.borrow() - before;
+    assert!(counted < 20, "{counted} changes during 100 writes");
     cluster.shutdown().await;
 }
 
@@ -476,7 +526,7 @@ async fn a_replica_takes_no_message_that_is_meant_for_another() {
     let vote = Vote {
         leader_id: LeaderId {
             term: 99,
-            voted_for: 1,
+            voted_for: 77,
         },
         committed: false,
     };

@@ -1,5 +1,4 @@
-//! Appends overlap, openraft gets their responses in order, and no response stands for an append
-//! that may not have arrived.
+//! Appends overlap, and openraft gets their responses in order.
 
 use futures_util::FutureExt;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
@@ -7,7 +6,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use super::*;
 use crate::convert::peer::ReplicaRequest;
 use crate::network::scripted_test::{ScriptedMessage, ScriptedReplica, TERM, append, network};
-use crate::type_config::{LeaderId, ReplicaMember};
+use crate::type_config::{LeaderId, ReplicaMember, log_id};
 
 const SMALL: usize = 100;
 const SUCCESS: ReplicaResponse = ReplicaResponse::Appended(AppendResponse::Success);
@@ -108,6 +107,12 @@ fn sent(message: &ScriptedMessage) -> (&AppendRequest, u64, bool) {
     (request, *acknowledged, *is_pipelined)
 }
 
+/// The response of a replica whose log ends with the entry `last`.
+fn conflict(last: u64) -> ReplicaResponse {
+    let hint = ConflictHint::new(vec![log_id(TERM, last)]);
+    ReplicaResponse::Appended(AppendResponse::Conflict(hint))
+}
+
 fn committed(index: u64, append: AppendRequest) -> AppendRequest {
     AppendRequest {
         leader_commit: Some(log_id(TERM, index)),
@@ -126,21 +131,6 @@ async fn appends_overlap_and_their_answers_come_in_order() {
     assert_eq!(pipeline.acknowledged(), [0; 0]);
     first.respond(&SUCCESS);
     assert_eq!(pipeline.acknowledged(), [1, 3]);
-}
-
-/// openraft would count its lease from the time at which it has made the append without entries.
-#[tokio::test(start_paused = true)]
-async fn an_answer_is_withheld_while_an_append_without_entries_follows_it() {
-    let mut rig = PipelineRig::new();
-    let mut pipeline = rig.run();
-    let first = pipeline.send(append(0, &[SMALL])).await;
-    // The log has the next entry a moment before openraft sends it.
-    pipeline.log_end.send_replace(Some(log_id(TERM, 2)));
-    let empty = pipeline.send(committed(1, append(1, &[]))).await;
-    first.respond(&SUCCESS);
-    assert_eq!(pipeline.acknowledged(), [0; 0]);
-    empty.respond(&SUCCESS);
-    assert_eq!(pipeline.acknowledged(), [1]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -208,23 +198,20 @@ async fn only_the_backlog_counts_for_the_rate_of_transfers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_conflict_names_the_end_of_the_log_of_the_replica() {
-    for (log_end, named) in [(0, 0), (4, 4), (99, 9)] {
-        let mut rig = PipelineRig::new();
-        let mut pipeline = rig.run();
-        pipeline
-            .send(append(9, &[SMALL]))
-            .await
-            .respond(&ReplicaResponse::Appended(AppendResponse::Conflict {
-                log_end,
-            }));
-        let outcome = pipeline.outcomes.next().await.unwrap().unwrap();
-        assert!(
-            matches!(outcome, Err(StreamAppendError::Conflict(id)) if id.index == named),
-            "{outcome:?}"
-        );
-        assert!(pipeline.outcomes.next().await.is_none());
-    }
+async fn a_conflict_names_the_missing_entry_and_describes_the_log_of_the_replica() {
+    let mut rig = PipelineRig::new();
+    let mut pipeline = rig.run();
+    pipeline
+        .send(append(9, &[SMALL]))
+        .await
+        .respond(&conflict(4));
+
+    let expected = AppendError::Conflict {
+        log_id: log_id(TERM, 9),
+        hint: Some(ConflictHint::new(vec![log_id(TERM, 4)])),
+    };
+    assert_eq!(pipeline.outcomes.next().await, Some(Ok(Err(expected))));
+    assert!(pipeline.outcomes.next().await.is_none());
 }
 
 /// openraft would take it for a replica that has lost entries.
@@ -236,9 +223,7 @@ async fn the_conflict_of_an_append_that_has_overtaken_another_only_ends_the_pipe
     pipeline
         .send(append(1, &[SMALL]))
         .await
-        .respond(&ReplicaResponse::Appended(AppendResponse::Conflict {
-            log_end: 1,
-        }));
+        .respond(&conflict(0));
     first.respond(&SUCCESS);
     assert_eq!(pipeline.acknowledged(), [1]);
     assert!(pipeline.outcomes.is_done());
