@@ -36,13 +36,10 @@ use crate::type_config::{MembershipChange, ReplicaMember, TypeConfig};
 
 /// How long a caller waits for a change. The change may still happen after that.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum number of steps that a change needs: leave the joint membership of an earlier
-/// change, enter a joint one, leave it.
-const CHANGE_STEPS: usize = 3;
 /// The maximum number of entries that the next leader may be missing when a transfer starts. It
 /// gets them before it campaigns.
 const MAX_TRANSFER_LAG: u64 = 64;
-/// How long a transfer waits for the next leader to get within `MAX_TRANSFER_LAG` entries.
+/// How long this replica waits for the next leader to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl GroupReplica {
@@ -71,7 +68,7 @@ impl GroupReplica {
         self: &Arc<Self>,
         voters: BTreeSet<ReplicaId>,
     ) -> Result<(), ChangeError> {
-        let term = self.ensure_leader()?;
+        self.ensure_leader()?;
         let voter_ids: BTreeSet<u64> = voters.iter().map(|replica| replica.0).collect();
         if let Some(unknown) = voters.iter().find(|replica| !self.is_member(**replica)) {
             return Err(self.refusal(format!("replica {unknown} is not a member")));
@@ -80,7 +77,21 @@ impl GroupReplica {
             return Err(self.refusal("a group needs a voter".to_owned()));
         }
 
+        // openraft would add a third set of voters to a joint membership.
+        let voter_sets = self.membership_view().voter_sets;
+        if voter_sets.len() > 1 && !voter_sets.contains(&voter_ids) {
+            return Err(ChangeError::Busy(self.group));
+        }
+
         let hands_over = voter_ids.len() == 1 && !voter_ids.contains(&self.state.replica);
+        if hands_over && let Some(successor) = voters.first() {
+            // This replica cannot take the vote back, so the successor's disk must work. Heartbeats
+            // do not show that: their responses wait for no sync.
+            let current_end = self.log.last().map_or(0, |last| last.index);
+            self.wait_for_catch_up(*successor, |_| current_end).await?;
+        }
+
+        let term = self.ensure_leader()?;
         if !hands_over && self.has_stopped_leading(term) {
             // Otherwise this replica would continue to lead in a term in which no node can own the
             // partition. Another replica has to be elected first.
@@ -150,7 +161,8 @@ impl GroupReplica {
             tokio::time::timeout(CATCH_UP_TIMEOUT, self.membership_lock.clone().lock_owned())
                 .await
                 .map_err(|_| ChangeError::Busy(self.group))?;
-        self.wait_for_catch_up(to).await?;
+        self.wait_for_catch_up(to, |end| end.saturating_sub(MAX_TRANSFER_LAG))
+            .await?;
 
         let term = self.ensure_leader()?;
         self.stop_leading(term);
@@ -197,21 +209,24 @@ impl GroupReplica {
             .map_err(|error| self.stopped_error(error))
     }
 
-    /// Waits until `to` is at most `MAX_TRANSFER_LAG` entries behind, or this replica stops
-    /// leading.
-    async fn wait_for_catch_up(&self, to: ReplicaId) -> Result<(), ChangeError> {
-        let lag = |metrics: &RaftMetrics<TypeConfig>| {
+    /// Waits until `to` has stored the entry `needed(end)`, where `end` is the index of the last
+    /// entry, or until this replica stops leading.
+    async fn wait_for_catch_up(
+        &self,
+        to: ReplicaId,
+        needed: impl Fn(u64) -> u64 + Sync,
+    ) -> Result<(), ChangeError> {
+        let end = |metrics: &RaftMetrics<TypeConfig>| metrics.last_log_index.unwrap_or(0);
+        let matched = |metrics: &RaftMetrics<TypeConfig>| {
             let matched = metrics
                 .replication
                 .as_ref()
-                .and_then(|matched| *matched.get(&to.0)?);
-            metrics
-                .last_log_index
-                .unwrap_or(0)
-                .saturating_sub(matched.map_or(0, |id| id.index))
+                .and_then(|all| *all.get(&to.0)?);
+            matched.map_or(0, |id| id.index)
         };
+        let lag = |metrics: &RaftMetrics<TypeConfig>| end(metrics).saturating_sub(matched(metrics));
         let is_caught_up = |metrics: &RaftMetrics<TypeConfig>| {
-            !metrics.state.is_leader() || lag(metrics) <= MAX_TRANSFER_LAG
+            !metrics.state.is_leader() || matched(metrics) >= needed(end(metrics))
         };
 
         match self
@@ -240,7 +255,7 @@ impl GroupReplica {
         self.run_change(change, is_done, None).await
     }
 
-    /// Proposes `change` until the committed membership satisfies `is_done`. If `resign_term` is
+    /// Proposes `change` unless the committed membership satisfies `is_done`. If `resign_term` is
     /// set, the replica first gives up the leadership of that term.
     async fn run_change(
         self: &Arc<Self>,
@@ -266,7 +281,7 @@ impl GroupReplica {
                 replica.stop_leading(term);
             }
 
-            let outcome = replica.propose_until_done(change, is_done).await;
+            let outcome = replica.propose_unless_done(change, is_done).await;
             if let (Err(_), Some(term)) = (&outcome, resign_term)
                 && replica
                     .membership_view()
@@ -290,54 +305,34 @@ impl GroupReplica {
         }
     }
 
-    /// Proposes `change` up to `CHANGE_STEPS` times, waiting for each step to commit.
-    async fn propose_until_done(
+    /// Proposes `change`, and waits until all its steps are committed.
+    async fn propose_unless_done(
         &self,
         change: MembershipChange,
         is_done: impl Fn(&MembershipView) -> bool,
     ) -> Result<(), ChangeError> {
-        for _ in 0..CHANGE_STEPS {
-            self.ensure_leader()?;
-            let view = self.membership_view();
-            if view.is_committed && is_done(&view) {
-                return Ok(());
-            }
-
-            self.wake().await;
-            // Former voters stay as learners; the leader removes them when they are not needed any
-            // more.
-            let keeps_former_voters = true;
-            let outcome = self
-                .wait_for_response(
-                    self.raft
-                        .change_membership(change.clone(), keeps_former_voters),
-                )
-                .await;
-            outcome
-                .ok_or_else(|| self.stopped_error(CORE_ENDED))?
-                .map_err(|error| self.to_change_error(error))?;
-            self.wait_for_committed_membership().await?;
-        }
-
+        self.ensure_leader()?;
         let view = self.membership_view();
         if view.is_committed && is_done(&view) {
-            Ok(())
-        } else {
-            Err(ChangeError::Busy(self.group))
+            return Ok(());
         }
-    }
 
-    /// Waits until the metrics show the membership as committed, which is a moment after the
-    /// commit.
-    async fn wait_for_committed_membership(&self) -> Result<(), ChangeError> {
-        let is_committed = |metrics: &RaftMetrics<TypeConfig>| {
-            !metrics.state.is_leader()
-                || metrics.membership_config.log_id()
-                    == metrics.committed_membership_config.log_id()
+        self.wake().await;
+        // Former voters stay as learners; the leader removes them when they are not needed any
+        // more.
+        let keeps_former_voters = true;
+        let response = self
+            .wait_for_response(self.raft.change_membership(change, keeps_former_voters))
+            .await
+            .ok_or_else(|| self.stopped_error(CORE_ENDED))?
+            .map_err(|error| self.to_change_error(error))?;
+
+        // The caller reads the membership from the metrics, which follow a moment later.
+        let is_visible = |metrics: &RaftMetrics<TypeConfig>| {
+            *metrics.committed_membership_config.log_id() >= Some(response.log_id)
         };
-
         let wait = self.raft.wait(Some(CHANGE_TIMEOUT));
-        wait.metrics(is_committed, "the membership is agreed")
+        wait.metrics(is_visible, "the membership is committed")
             .await
             .map_err(|_| ChangeError::TimedOut(self.group))?;
         Ok(())

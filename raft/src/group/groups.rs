@@ -680,8 +680,8 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// `NotLeader`; `Busy` while another change runs; `TimedOut` after 10 s, when the change may
-    /// still happen; `Stopped`.
+    /// `NotLeader`; `Busy` while another change runs, and before a new leader's first commit;
+    /// `TimedOut` after 10 s, when the change may still happen; `Stopped`.
     pub async fn add_learner(
         &self,
         group: GroupId,
@@ -700,8 +700,9 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// `Refused`: `voters` is empty or names a replica that is not a member. Otherwise as
-    /// [`Groups::add_learner`].
+    /// `Refused`: `voters` is empty or names a replica that is not a member. `Busy`: a joint
+    /// membership must be finished first. `Behind`: the next only voter has not stored the log
+    /// within 2 s. Otherwise as [`Groups::add_learner`].
     pub async fn change_voters(
         &self,
         group: GroupId,

@@ -677,13 +677,15 @@ impl GroupReplica {
     ///
     /// - It is the only voter. The timeout may never come, because its former leader goes on
     ///   sending heartbeats.
-    /// - It was the leader, and has just restarted. Its followers will vote for it.
+    /// - It was the leader, and has just restarted. Followers that have restarted too vote for it
+    ///   at once, and the others when its lease has ended.
     async fn election_loop(&self, server: &ServerMetrics) -> Infallible {
         let replica = self.state.replica;
         let is_only_voter = has_sole_voter(server.membership_config.get_joint_config(), replica);
+        let mut is_follower = server.state == ServerState::Follower;
 
         loop {
-            if server.state == ServerState::Follower
+            if is_follower
                 && (is_only_voter || self.former_leader() == Some(replica))
                 && !self.is_missing_entries()
             {
@@ -691,6 +693,10 @@ impl GroupReplica {
                 // stopped, `supervise` notices that.
                 let with_pre_vote = !is_only_voter;
                 let _ = self.raft.trigger().elect(with_pre_vote).await;
+
+                // Without a pre-vote, it is a candidate now. The metrics say so only after the
+                // vote is synced, and each further request would begin another term.
+                is_follower = with_pre_vote;
             }
 
             // In a quiescent group, openraft's timeout has passed long ago, and all voters get here
@@ -745,7 +751,7 @@ impl GroupReplica {
     /// Ends the replica because this node drops it: nothing of it is saved.
     pub async fn leave(&self) {
         self.proposal_permits.close();
-        if let Err(error) = self.raft.shutdown().await {
+        if let Err(error) = self.raft.try_shutdown().await {
             tracing::error!(group = %self.group, %error, "the Raft core failed while it ended");
         }
         self.incoming_snapshot.close().await;
@@ -756,7 +762,7 @@ impl GroupReplica {
     pub async fn shutdown(&self) {
         self.proposal_permits.close();
         self.incoming_snapshot.close().await;
-        if let Err(error) = self.raft.shutdown().await {
+        if let Err(error) = self.raft.try_shutdown().await {
             tracing::error!(group = %self.group, %error, "the Raft core failed while it ended");
         }
         self.leading.send_replace(false);

@@ -140,7 +140,7 @@ impl SentAppend {
 }
 
 impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c, S> {
-    /// Sends `appends`, and returns their outcomes. An outcome may stand for several appends.
+    /// Sends `appends`, and returns the outcomes of those that have left, in order.
     pub fn run(
         link: &'c ReplicaLink,
         progress: &'c mut AppendProgress,

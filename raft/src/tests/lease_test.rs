@@ -261,6 +261,27 @@ async fn a_sole_voter_that_gives_its_vote_to_another_replica_ends_its_lease() {
     cluster.shutdown().await;
 }
 
+/// Such a replica still responds to heartbeats. With the only vote, it would stop the group.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_vote_is_not_given_to_a_replica_whose_disk_hangs() {
+    let mut cluster = Cluster::form(2, 1).await;
+    let successor = cluster.add_learner(P0, 2).await;
+    let memory = cluster.nodes[&node(2)].memory.clone();
+    memory.hold_commits();
+    let (_, lease) = cluster.claim().await;
+
+    let voters = BTreeSet::from([successor]);
+    let change = cluster.groups(1).change_voters(P0, voters).await;
+
+    memory.release_commits();
+    assert!(
+        matches!(change, Err(ChangeError::Behind { .. })),
+        "{change:?}"
+    );
+    lease.check().unwrap();
+    cluster.shutdown().await;
+}
+
 /// Otherwise the leader would continue in the term that it has given up, in which no node can own
 /// the partition.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

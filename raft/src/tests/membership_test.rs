@@ -1,12 +1,14 @@
 //! Replicas are added, get the vote, lose it and are dropped.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use callboard_storage::{LogSlot, StateTable, keyspace};
 use callboard_types::{GroupId, ReplicaId};
+use openraft::async_runtime::watch::WatchReceiver;
 
 use super::cluster::{Cluster, P0, eventually, node};
 use super::*;
+use crate::type_config::{EntryPayload, GroupMembership};
 use crate::{ChangeError, HoldError, ReplicaRole};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -354,6 +356,43 @@ async fn a_change_that_its_leader_did_not_finish_is_finished_by_the_next() {
     );
     cluster.write(10..20).await;
     cluster.await_keys(4, 0..20).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_joint_membership_is_finished_before_another_change_begins() {
+    let mut cluster = Cluster::form(3, 1).await;
+    let first = cluster.replica(1, P0);
+    let second = cluster.add_learner(P0, 2).await;
+    let third = cluster.add_learner(P0, 3).await;
+
+    let raft = cluster.partition(1).replica().raft.clone();
+    let current = raft.metrics().borrow_watched().membership_config.clone();
+    let members: BTreeMap<_, _> = current
+        .nodes()
+        .map(|(id, member)| (*id, member.clone()))
+        .collect();
+    let sets = vec![
+        BTreeSet::from([first.0]),
+        BTreeSet::from([first.0, second.0]),
+    ];
+    let joint = GroupMembership::new(sets, members).unwrap();
+    raft.append_membership(joint, EntryPayload::Blank, [])
+        .await
+        .unwrap();
+    eventually("the membership is joint", || {
+        (cluster.status(1, P0)?.voters.len() == 2).then_some(())
+    })
+    .await;
+
+    let groups = cluster.groups(1);
+    let other = groups
+        .change_voters(P0, BTreeSet::from([first, third]))
+        .await;
+    assert_eq!(other, Err(ChangeError::Busy(P0)));
+    cluster
+        .change_voters(P0, BTreeSet::from([first, second]))
+        .await;
     cluster.shutdown().await;
 }
 

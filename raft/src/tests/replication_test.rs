@@ -311,6 +311,28 @@ async fn all_nodes_at_once_may_lose_their_power() {
     cluster.shutdown().await;
 }
 
+/// Each term needs a sync. If each beat began another term, the node would never start.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_voter_campaigns_once_while_its_disk_is_slow() {
+    let mut cluster = Cluster::form(1, 1).await;
+    cluster.write(0..1).await;
+    let term = cluster.status(1, P0).unwrap().term;
+    cluster.kill(1);
+
+    let memory = cluster.nodes[&node(1)].memory.clone();
+    let sync_time = cluster.config.heartbeat * 10;
+    memory.hold_commits();
+    tokio::spawn(async move {
+        tokio::time::sleep(sync_time).await;
+        memory.release_commits();
+    });
+    cluster.restart(1).await;
+
+    cluster.write(1..2).await;
+    assert_eq!(cluster.status(1, P0).unwrap().term, term + 1);
+    cluster.shutdown().await;
+}
+
 /// The election timeout and the lease are longer than this test waits. So the former leader must
 /// ask at once, and get the votes at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

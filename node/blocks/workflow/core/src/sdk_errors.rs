@@ -3,7 +3,7 @@
 //!
 //! The protocol has no code for these failures, so this is the one place that reads error texts.
 //! They are those of the published SDKs: `dapr` 1.19 for Python, `@dapr/dapr` 3.18 and 3.19, Java
-//! 1.16 to 1.18, durabletask-go 0.11 to 0.15, and .NET 1.18, which does not detect non-determinism.
+//! 1.16 to 1.19, durabletask-go 0.11 to 0.15, and .NET 1.18, which does not detect non-determinism.
 //! A failure that is not recognised counts like any other.
 
 use callboard_proto::taskhub::TaskFailureDetails;

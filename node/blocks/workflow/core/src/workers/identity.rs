@@ -236,9 +236,9 @@ impl WorkerTraits {
 
     /// The maximum number of items of a kind in flight.
     ///
-    /// The JavaScript SDK runs 10 items of any kind, queues 100, and drops the rest. So one of its
-    /// 10 slots stays free for turns. Its queue survives a reconnect, so the items of two streams
-    /// must fit into it.
+    /// The JavaScript SDK 3.18 runs 10 items of any kind, queues 100, and drops the rest. So one of
+    /// its 10 slots stays free for turns. Its queue survives a reconnect, so the items of two
+    /// streams must fit into it.
     pub(super) const fn capacity(&self, kind: WorkKind) -> usize {
         match (self.is_javascript, kind) {
             (true, WorkKind::Turn) => 40,
