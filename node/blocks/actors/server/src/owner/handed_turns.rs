@@ -161,12 +161,18 @@ impl HandedRequest {
         self.outcome.send_modify(|known| {
             known.get_or_insert(outcome);
         });
-        match tokio::time::timeout(VERDICT_TIMEOUT, &mut self.verdict).await {
-            Ok(Ok(verdict)) => verdict,
-            Ok(Err(_)) | Err(_) => Err(Error::Unknown(
-                "the partition's next owner has not ended the turn".into(),
-            )),
+        if let Ok(Ok(verdict)) = tokio::time::timeout(VERDICT_TIMEOUT, &mut self.verdict).await {
+            return verdict;
         }
+
+        tracing::warn!(
+            waited = ?VERDICT_TIMEOUT,
+            "a turn has moved with its partition, and the next owner has not ended it: its \
+             caller gets an unknown outcome"
+        );
+        Err(Error::Unknown(
+            "the partition's next owner has not ended the turn".into(),
+        ))
     }
 }
 

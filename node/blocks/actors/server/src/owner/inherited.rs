@@ -290,7 +290,7 @@ impl InheritedTurns {
                 .request(origin.node, &message, SEND_VERDICT_TIMEOUT)
         };
         if let Err(error) = send_with_retries(send).await {
-            tracing::debug!(
+            tracing::info!(
                 origin = %origin.node,
                 %error,
                 "the origin of a turn has not got its verdict"
