@@ -68,7 +68,7 @@
 //! - A replica accepts nothing from a leader that lacks committed entries (`group/replica.rs`,
 //!   `may_follow`).
 //! - Committed entries that wait to be applied hold no command in memory
-//!   (`log/command_loader.rs`).
+//!   (`state/command_loader.rs`).
 //! - A log is purged only up to what the state has on disk (`group/flusher.rs`).
 //! - A log is kept while a transfer that needs it makes progress, but within its share of the disk
 //!   (`network/transfers.rs`, `limit_purge`).

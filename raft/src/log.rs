@@ -2,9 +2,8 @@
 //!
 //! `log_store` is one group's log as openraft uses it, and `tail` its entries in memory. `mark` and
 //! `marked_log` record outside the store how far each log has come, to detect a log that has lost
-//! its end. `command_loader` reads the commands for the state machine in steps.
+//! its end.
 
-pub mod command_loader;
 pub mod log_store;
 pub mod mark;
 pub mod marked_log;

@@ -4,6 +4,7 @@
 //! | modules | purpose |
 //! |---|---|
 //! | `state_store`, `state_machine`, `write_batch` | apply log entries |
+//! | `command_loader` | reads the commands of those entries from the log, in steps |
 //! | `partition_tables`, `registry_tables` | map the state machines to keys and records |
 //! | `group_state`, `row_prefixes` | track a replica's progress and key prefixes |
 //! | `reader`, `range_view` | read a partition's rows |
@@ -17,6 +18,7 @@
 
 pub mod captured_rows;
 pub mod change_ring;
+pub mod command_loader;
 pub mod fork;
 pub mod group_state;
 pub mod large_places;

@@ -26,19 +26,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use callboard_storage::{CommitCallback, Error, LogDb, LogEntry, LogSlot, LogWrite, LogWriter};
 use callboard_types::GroupId;
+use futures_util::future::BoxFuture;
 use futures_util::{Stream, TryStreamExt, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{OptionalSend, RaftTypeConfig};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::command_loader::without_command;
 use super::mark::contradicts;
 use super::marked_log::MarkedLog;
 use super::tail::{LogTail, TailBudget};
 use crate::convert::{Storable, corrupt};
+use crate::state::command_loader::CommandSource;
 use crate::state::group_state::GroupState;
-use crate::type_config::{LogId, RaftEntry, TypeConfig, Vote, log_term, next_index};
+use crate::type_config::{EntryPayload, LogId, RaftEntry, TypeConfig, Vote, log_term, next_index};
 
 /// The byte limit of one read from the disk, and of one append to another replica. The last entry
 /// may exceed it.
@@ -289,12 +290,6 @@ impl LogStore {
         self.shared.writer.submit(group, write, done).await;
     }
 
-    /// Reads the first entries of `range`, within [`STEP_ENTRIES`] and about [`READ_BYTES`].
-    pub async fn read_step(&self, range: Range<u64>) -> Result<Vec<RaftEntry>, Error> {
-        let end = range.end.min(range.start.saturating_add(STEP_ENTRIES));
-        self.read(range.start..end, READ_BYTES).await
-    }
-
     /// Reads the entries of `range` that the log holds: at least one, and then as many as fit into
     /// about `max_bytes`.
     async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<RaftEntry>, Error> {
@@ -401,6 +396,21 @@ fn to_half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
     start..end
 }
 
+impl CommandSource for LogStore {
+    fn read_step(&self, range: Range<u64>) -> BoxFuture<'_, Result<Vec<RaftEntry>, Error>> {
+        let end = range.end.min(range.start.saturating_add(STEP_ENTRIES));
+        Box::pin(self.read(range.start..end, READ_BYTES))
+    }
+}
+
+/// Replaces a command with a blank payload. A membership stays, because openraft reads it.
+fn without_command(mut entry: RaftEntry) -> RaftEntry {
+    if matches!(entry.payload, EntryPayload::Normal(_)) {
+        entry.payload = EntryPayload::Blank;
+    }
+    entry
+}
+
 impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
@@ -425,7 +435,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
             .map_err(|error| self.state.io_error(error))
     }
 
-    /// Reads the entries that are to be applied, without their commands (see `command_loader`).
+    /// Reads the entries that are to be applied, without their commands (see
+    /// `state::command_loader`).
     async fn entries_stream<RB>(
         &mut self,
         range: RB,

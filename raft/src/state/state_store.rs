@@ -25,6 +25,7 @@ use openraft::OptionalSend;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 
 use super::change_ring::ChangeTap;
+use super::command_loader::CommandLoader;
 use super::fork;
 use super::group_state::{AppliedState, GroupState};
 use super::row_prefixes::RowPrefixes;
@@ -32,7 +33,6 @@ use super::snapshot::{self, GroupSnapshot, SnapshotChunks};
 use super::state_machine::StateMachine;
 use super::write_batch::WriteBatch;
 use crate::convert::Storable;
-use crate::log::command_loader::CommandLoader;
 use crate::type_config::{
     EntryPayload, LogId, LogProposal, ProposalResponse, RaftEntry, SnapshotMeta, StoredMembership,
     TypeConfig,

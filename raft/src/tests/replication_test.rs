@@ -11,7 +11,7 @@ use openraft::storage::RaftLogReader;
 use super::cluster::{Cluster, P0, eventually, node};
 use super::*;
 use crate::convert::peer::{ReplicaResponse, append_to_proto, encode_message, vote_to_proto};
-use crate::log::command_loader::CommandLoader;
+use crate::state::command_loader::CommandLoader;
 use crate::type_config::{EntryPayload, LeaderId, RaftEntry, Vote, log_id};
 use crate::{ProposeError, RaftLane, ReceiveError};
 

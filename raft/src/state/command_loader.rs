@@ -2,34 +2,34 @@
 //!
 //! openraft collects all entries of a batch before it applies the first, and reads the next batch
 //! meanwhile. It does not limit their bytes. After a crash, or while the state store stalls, they
-//! may not fit into memory. So openraft gets a blank entry in place of each command
-//! ([`without_command`]), and the state machine reads the commands in steps ([`CommandLoader`]).
+//! may not fit into memory. So openraft gets a blank entry in place of each command from
+//! `LogStore::entries_stream`, and the state machine reads the commands in steps.
+
+use std::ops::Range;
 
 use callboard_storage::Error;
+use futures_util::future::BoxFuture;
 
-use super::log_store::LogStore;
 use crate::convert::corrupt;
 use crate::type_config::{EntryPayload, RaftEntry};
 
-/// Replaces a command with a blank payload. A membership stays, because openraft reads it.
-pub fn without_command(mut entry: RaftEntry) -> RaftEntry {
-    if matches!(entry.payload, EntryPayload::Normal(_)) {
-        entry.payload = EntryPayload::Blank;
-    }
-    entry
+/// The log of a group, as its state machine reads it.
+pub trait CommandSource: Send + Sync {
+    /// Reads the first entries of `range`, within a limit on their number and their bytes.
+    fn read_step(&self, range: Range<u64>) -> BoxFuture<'_, Result<Vec<RaftEntry>, Error>>;
 }
 
-/// Restores the entries that [`without_command`] has changed.
+/// Restores the commands of the entries that are being applied.
 pub struct CommandLoader {
-    log: LogStore,
+    log: Box<dyn CommandSource>,
     /// The rest of the last step that was read.
     step: std::vec::IntoIter<RaftEntry>,
 }
 
 impl CommandLoader {
-    pub fn new(log: LogStore) -> Self {
+    pub fn new(log: impl CommandSource + 'static) -> Self {
         Self {
-            log,
+            log: Box::new(log),
             step: Vec::new().into_iter(),
         }
     }
