@@ -177,7 +177,7 @@ pub enum ChangeError {
         /// The reason for operators, such as "a group needs a voter".
         why: String,
     },
-    /// The leadership was not handed over, because the next leader is too far behind.
+    /// The leadership was not handed over, because the next leader has not caught up in time.
     #[error("replica {replica} of {group} is {lag} entries behind")]
     Behind {
         /// The group that keeps its leader.

@@ -39,6 +39,7 @@ struct LinkFaults {
     dropping_responses: HashSet<MeshLink>,
     responses_to_drop: HashMap<MeshLink, usize>,
     delay: HashMap<MeshLink, Duration>,
+    response_delay: HashMap<MeshLink, Duration>,
     jitter: HashMap<MeshLink, Duration>,
     failing: HashMap<(MeshLink, RaftLane), Vec<TransportError>>,
     stalled: HashSet<(MeshLink, RaftLane)>,
@@ -117,6 +118,15 @@ impl TestMesh {
     /// Delays each message from `from` to `to`.
     pub fn delay(&self, from: NodeId, to: NodeId, delay: Duration) {
         self.net.faults.lock().delay.insert((from, to), delay);
+    }
+
+    /// Delays the responses to requests from `from` to `to`.
+    pub fn delay_responses(&self, from: NodeId, to: NodeId, delay: Duration) {
+        self.net
+            .faults
+            .lock()
+            .response_delay
+            .insert((from, to), delay);
     }
 
     /// Delays each message from `from` to `to` by a random time up to `max_delay`, which may
@@ -232,6 +242,11 @@ impl MeshPlug {
             )));
         };
         let response = groups.receive(body).await;
+
+        let delay = self.net.faults.lock().response_delay.get(&link).copied();
+        if let Some(delay) = delay {
+            tokio::time::sleep(delay).await;
+        }
 
         let is_response_lost = {
             let mut faults = self.net.faults.lock();

@@ -30,15 +30,12 @@ use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 
-use super::replica::{CORE_ENDED, GroupReplica};
+use super::replica::{CORE_ENDED, GroupReplica, WITH_PRE_VOTE};
 use crate::error::ChangeError;
 use crate::type_config::{MembershipChange, ReplicaMember, TypeConfig};
 
 /// How long a caller waits for a change. The change may still happen after that.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum number of entries that the next leader may be missing when a transfer starts. It
-/// gets them before it campaigns.
-const MAX_TRANSFER_LAG: u64 = 64;
 /// How long this replica waits for the next leader to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -85,10 +82,7 @@ impl GroupReplica {
 
         let hands_over = voter_ids.len() == 1 && !voter_ids.contains(&self.state.replica);
         if hands_over && let Some(successor) = voters.first() {
-            // This replica cannot take the vote back, so the successor's disk must work. Heartbeats
-            // do not show that: their responses wait for no sync.
-            let current_end = self.log.last().map_or(0, |last| last.index);
-            self.wait_for_catch_up(*successor, |_| current_end).await?;
+            self.wait_for_catch_up(*successor).await?;
         }
 
         let term = self.ensure_leader()?;
@@ -136,7 +130,7 @@ impl GroupReplica {
         .await
     }
 
-    /// Transfers the leadership to a voter that has all but the last entries.
+    /// Transfers the leadership to a voter, once that has caught up.
     pub async fn transfer_leader(&self, to: ReplicaId) -> Result<(), ChangeError> {
         if to.0 == self.state.replica {
             return self.ensure_leader().map(|_| ());
@@ -161,8 +155,7 @@ impl GroupReplica {
             tokio::time::timeout(CATCH_UP_TIMEOUT, self.membership_lock.clone().lock_owned())
                 .await
                 .map_err(|_| ChangeError::Busy(self.group))?;
-        self.wait_for_catch_up(to, |end| end.saturating_sub(MAX_TRANSFER_LAG))
-            .await?;
+        self.wait_for_catch_up(to).await?;
 
         let term = self.ensure_leader()?;
         self.stop_leading(term);
@@ -201,49 +194,36 @@ impl GroupReplica {
             return Ok(());
         }
 
-        let with_pre_vote = true;
         self.raft
             .trigger()
-            .elect(with_pre_vote)
+            .elect(WITH_PRE_VOTE)
             .await
             .map_err(|error| self.stopped_error(error))
     }
 
-    /// Waits until `to` has stored the entry `needed(end)`, where `end` is the index of the last
-    /// entry, or until this replica stops leading.
-    async fn wait_for_catch_up(
-        &self,
-        to: ReplicaId,
-        needed: impl Fn(u64) -> u64 + Sync,
-    ) -> Result<(), ChangeError> {
-        let end = |metrics: &RaftMetrics<TypeConfig>| metrics.last_log_index.unwrap_or(0);
-        let matched = |metrics: &RaftMetrics<TypeConfig>| {
-            let matched = metrics
-                .replication
-                .as_ref()
-                .and_then(|all| *all.get(&to.0)?);
-            matched.map_or(0, |id| id.index)
-        };
-        let lag = |metrics: &RaftMetrics<TypeConfig>| end(metrics).saturating_sub(matched(metrics));
+    /// Waits until `successor` has stored all entries that the log has now, or until this replica
+    /// stops leading.
+    ///
+    /// A leadership that is given up cannot be taken back, so the successor's disk must work.
+    /// Heartbeats do not show that: their responses wait for no sync.
+    async fn wait_for_catch_up(&self, successor: ReplicaId) -> Result<(), ChangeError> {
+        let end = self.log.last().map_or(0, |last| last.index);
         let is_caught_up = |metrics: &RaftMetrics<TypeConfig>| {
-            !metrics.state.is_leader() || matched(metrics) >= needed(end(metrics))
+            !metrics.state.is_leader()
+                || self.matched_indexes(metrics).get(&successor) >= Some(&end)
         };
 
-        match self
-            .raft
-            .wait(Some(CATCH_UP_TIMEOUT))
-            .metrics(is_caught_up, "the next leader has the log")
+        let wait = self.raft.wait(Some(CATCH_UP_TIMEOUT));
+        match wait
+            .metrics(is_caught_up, "the successor has the log")
             .await
         {
             Ok(_) => Ok(()),
-            Err(_) => {
-                let lag = lag(&self.raft.metrics().borrow_watched());
-                Err(ChangeError::Behind {
-                    group: self.group,
-                    replica: to,
-                    lag,
-                })
-            }
+            Err(_) => Err(ChangeError::Behind {
+                group: self.group,
+                replica: successor,
+                lag: self.status().lag(successor).unwrap_or(end),
+            }),
         }
     }
 

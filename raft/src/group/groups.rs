@@ -724,8 +724,8 @@ impl Groups {
         self.require_replica(group)?.remove_learner(replica).await
     }
 
-    /// Transfers the leadership to a voter that has all but the last entries. Every owner lease
-    /// here ends before that voter is asked to take over, and stays ended if the transfer fails.
+    /// Transfers the leadership to a voter, once that has stored the log. Every owner lease here
+    /// ends before that voter is asked to take over, and stays ended if the transfer fails.
     ///
     /// # Errors
     ///

@@ -87,6 +87,10 @@ const RESPONSE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// The error of requests to a replica whose Raft core has ended.
 pub const CORE_ENDED: &str = "its Raft core has ended";
 
+/// The argument of openraft's `elect`. A pre-vote changes nothing if another replica leads.
+pub const WITH_PRE_VOTE: bool = true;
+const WITHOUT_PRE_VOTE: bool = false;
+
 /// The stores and related state that all replicas of a node share.
 #[derive(Clone)]
 pub struct NodeStores {
@@ -677,26 +681,30 @@ impl GroupReplica {
     ///
     /// - It is the only voter. The timeout may never come, because its former leader goes on
     ///   sending heartbeats.
-    /// - It was the leader, and has just restarted. Followers that have restarted too vote for it
-    ///   at once, and the others when its lease has ended.
+    /// - It was the leader, has just restarted, and has not followed or voted for another replica
+    ///   since. Followers that have restarted too vote for it at once, and the others when its
+    ///   lease has ended.
     async fn election_loop(&self, server: &ServerMetrics) -> Infallible {
         let replica = self.state.replica;
+        let is_follower = server.state == ServerState::Follower;
         let is_only_voter = has_sole_voter(server.membership_config.get_joint_config(), replica);
-        let mut is_follower = server.state == ServerState::Follower;
+        // No lease protects the successor of a transfer before its first append. A replica that has
+        // voted for it, and then campaigned early, would depose it.
+        let has_own_vote = server.vote.leader_id.voted_for == replica;
 
+        let mut has_elected_itself = false;
         loop {
-            if is_follower
-                && (is_only_voter || self.former_leader() == Some(replica))
-                && !self.is_missing_entries()
-            {
-                // The pre-vote changes nothing if there is another leader. If the group has
-                // stopped, `supervise` notices that.
-                let with_pre_vote = !is_only_voter;
-                let _ = self.raft.trigger().elect(with_pre_vote).await;
-
-                // Without a pre-vote, it is a candidate now. The metrics say so only after the
-                // vote is synced, and each further request would begin another term.
-                is_follower = with_pre_vote;
+            // A trigger fails if the group has stopped. `supervise` notices that.
+            if is_follower && !self.is_missing_entries() {
+                if is_only_voter {
+                    // Only once: the metrics show a candidate only after its vote is synced, and
+                    // each further request would begin another term.
+                    if !std::mem::replace(&mut has_elected_itself, true) {
+                        let _ = self.raft.trigger().elect(WITHOUT_PRE_VOTE).await;
+                    }
+                } else if has_own_vote && self.former_leader() == Some(replica) {
+                    let _ = self.raft.trigger().elect(WITH_PRE_VOTE).await;
+                }
             }
 
             // In a quiescent group, openraft's timeout has passed long ago, and all voters get here

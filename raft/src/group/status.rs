@@ -209,7 +209,7 @@ impl GroupReplica {
     }
 
     /// Returns the last log index that the leader knows each other replica to have.
-    fn matched_indexes(
+    pub(super) fn matched_indexes(
         &self,
         metrics: &openraft::RaftMetrics<TypeConfig>,
     ) -> BTreeMap<ReplicaId, u64> {

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use callboard_machine::meta::MetaCommand;
 use callboard_machine::partition::PartitionResponse;
 use callboard_types::{GroupId, ReplicaId};
+use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::*;
@@ -33,6 +34,11 @@ pub struct Cluster {
 
 pub fn node(number: u64) -> NodeId {
     NodeId(number)
+}
+
+/// The other two nodes of a cluster of three.
+pub fn others(number: u64) -> [u64; 2] {
+    [number % 3 + 1, (number + 1) % 3 + 1]
 }
 
 /// Returns a configuration whose timeouts are long enough for two cores that run other tests too.
@@ -64,7 +70,10 @@ pub async fn eventually<T>(description: &str, mut poll: impl FnMut() -> Option<T
 impl Cluster {
     /// Forms a cluster of `count` nodes. The first holds a replica of every group.
     pub async fn form(count: u64, partitions: u32) -> Self {
-        let config = cluster_config(node(1));
+        Self::form_with(cluster_config(node(1)), count, partitions).await
+    }
+
+    pub async fn form_with(config: GroupsConfig, count: u64, partitions: u32) -> Self {
         let mut cluster = Self {
             mesh: TestMesh::new(),
             nodes: BTreeMap::new(),
@@ -235,6 +244,17 @@ impl Cluster {
                 .as_ref()?
                 .get(&replica.0)?)?;
             (synced.index == status.last_log).then_some(())
+        })
+        .await;
+    }
+
+    /// Waits until the leader has a lease, although openraft's own has ended on all replicas.
+    pub async fn wait_until_quiescent(&self, group: GroupId, leader: u64) {
+        let replica = self.groups(leader).inner.replica(group).unwrap();
+        let lease = replica.timing.election_max;
+        eventually("the group is quiescent", || {
+            let own = replica.raft.metrics().borrow_watched().last_quorum_acked?;
+            (own.elapsed() > lease * 2 && replica.status().quorum_ack? < lease / 2).then_some(())
         })
         .await;
     }

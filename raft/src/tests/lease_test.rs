@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use callboard_machine::partition::PartitionResponse;
 
-use super::cluster::{Cluster, P0, cluster_config, eventually, node};
+use super::cluster::{Cluster, P0, cluster_config, eventually, node, others};
 use super::*;
 use crate::{ChangeError, ProposeError};
 
@@ -21,7 +21,7 @@ async fn a_leader_that_is_cut_off_stops_before_another_node_owns_the_partition()
     lease.check().unwrap();
     cluster.mesh.isolate(node(leader), (1..=3).map(node));
     let cut = Instant::now();
-    let rest: Vec<u64> = (1..=3).filter(|number| *number != leader).collect();
+    let rest = others(leader);
     let lapse = {
         let lease = lease.clone();
         tokio::spawn(async move {
@@ -94,7 +94,7 @@ async fn no_two_claims_get_the_same_epoch() {
             let partition = cluster.partition(leader);
             tokio::spawn(async move { partition.claim(99, NOW, Duration::from_secs(1)).await })
         };
-        let rest: Vec<u64> = (1..=3).filter(|number| *number != leader).collect();
+        let rest = others(leader);
         let next = cluster.leader_among(P0, &rest).await;
         epochs.push(
             cluster
@@ -126,7 +126,7 @@ async fn no_two_claims_get_the_same_epoch() {
 async fn a_transfer_ends_the_lease_before_the_next_leader_owns_the_partition() {
     let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
-    let to = (1..=3).find(|number| *number != leader).unwrap();
+    let [to, _] = others(leader);
     // The transfer runs in a task of its own, so that this test can wait for the end of the lease.
     let target = cluster.replica(to, P0);
     let groups = cluster.groups(leader).clone();
@@ -146,21 +146,24 @@ async fn a_transfer_ends_the_lease_before_the_next_leader_owns_the_partition() {
 async fn a_claim_that_is_applied_during_a_transfer_gives_no_ownership() {
     let cluster = Cluster::with_voters(3).await;
     let leader = cluster.leader(P0).await;
-    let to = (1..=3).find(|number| *number != leader).unwrap();
+    let [to, third] = others(leader);
     let target = cluster.replica(to, P0);
     cluster.wait_until_caught_up(P0, target).await;
-    // The next leader gets no messages, so this one keeps leading for a while; and its disk is
-    // blocked.
-    cluster.mesh.cut(node(leader), node(to));
+
+    // The claim is not committed: only the successor has stored it.
+    cluster.mesh.cut(node(leader), node(third));
     let memory = cluster.nodes[&node(leader)].memory.clone();
     memory.hold_commits();
     let partition = cluster.partition(leader);
     let last = cluster.status(leader, P0).unwrap().last_log;
     let claim = tokio::spawn(async move { partition.claim(1, NOW, Duration::from_secs(1)).await });
-    eventually("the claim is in the log", || {
-        (cluster.status(leader, P0)?.last_log > last).then_some(())
+    eventually("the successor has the claim", || {
+        (cluster.status(leader, P0)?.matched[&target] > last).then_some(())
     })
     .await;
+
+    // The successor does not learn of the transfer, so this replica keeps leading for a while.
+    cluster.mesh.cut(node(leader), node(to));
     let groups = cluster.groups(leader).clone();
     let transfer = tokio::spawn(async move { groups.transfer_leader(P0, target).await });
     eventually("the transfer is under way", || {
@@ -182,25 +185,28 @@ async fn a_claim_that_is_applied_during_a_transfer_gives_no_ownership() {
     cluster.shutdown().await;
 }
 
-/// Until that voter had the entries, no node would own the partition.
+/// Such a voter still responds to heartbeats. No node would own the partition until the others had
+/// elected a leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leadership_is_not_transferred_to_a_voter_that_lacks_many_entries() {
+async fn the_leadership_is_not_transferred_to_a_voter_whose_disk_hangs() {
     let cluster = Cluster::with_voters(3).await;
-    let (leader, _) = cluster.claim().await;
-    let to = (1..=3).find(|number| *number != leader).unwrap();
-    cluster.mesh.cut(node(leader), node(to));
-    cluster.write(0..100).await;
+    let leader = cluster.leader(P0).await;
+    let [to, _] = others(leader);
+    let memory = cluster.nodes[&node(to)].memory.clone();
+    memory.hold_commits();
     let (_, lease) = cluster.claim().await;
+
     let transfer = cluster
         .groups(leader)
         .transfer_leader(P0, cluster.replica(to, P0))
         .await;
+
+    memory.release_commits();
     assert!(
-        matches!(transfer, Err(ChangeError::Behind { lag: 65.., .. })),
+        matches!(transfer, Err(ChangeError::Behind { lag: 1.., .. })),
         "{transfer:?}"
     );
     lease.check().unwrap();
-    cluster.mesh.heal();
     cluster.shutdown().await;
 }
 
@@ -208,7 +214,7 @@ async fn the_leadership_is_not_transferred_to_a_voter_that_lacks_many_entries() 
 async fn a_transfer_whose_messages_are_lost_still_ends_the_lease_and_the_group_recovers() {
     let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
-    let to = (1..=3).find(|number| *number != leader).unwrap();
+    let [to, _] = others(leader);
     let target = cluster.replica(to, P0);
     cluster.wait_until_caught_up(P0, target).await;
     let term = cluster.status(leader, P0).unwrap().term;
@@ -310,7 +316,7 @@ async fn a_leader_without_a_vote_leads_until_it_hands_over() {
     cluster.spread(P0, [1, 2, 3]).await;
     let (leader, lease) = cluster.claim().await;
     let fresh = cluster.add_learner(P0, 4).await;
-    let rest: Vec<u64> = (1..=3).filter(|number| *number != leader).collect();
+    let rest = others(leader);
     let voters = rest
         .iter()
         .map(|number| cluster.replica(*number, P0))
@@ -349,10 +355,7 @@ async fn a_leader_without_a_vote_leads_until_it_hands_over() {
 async fn a_voter_that_restarts_gives_no_vote_until_the_lease_is_over_that_it_may_have_confirmed() {
     let mut cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
-    let rest: Vec<u64> = (1..=3).filter(|number| *number != leader).collect();
-    let [restarts, campaigns] = rest[..] else {
-        panic!("two others")
-    };
+    let rest @ [restarts, campaigns] = others(leader);
     // One voter has not heard from the leader for long and would campaign; the other one has just
     // acknowledged it.
     cluster.mesh.isolate(node(campaigns), [node(leader)]);

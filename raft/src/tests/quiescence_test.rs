@@ -9,7 +9,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
 
-use super::cluster::{Cluster, P0, cluster_config, eventually, node};
+use super::cluster::{Cluster, P0, cluster_config, eventually, node, others};
 use super::*;
 use crate::convert::peer::{
     GroupHeartbeat, ReplicaResponse, decode_acknowledged, encode_heartbeats, encode_message,
@@ -17,33 +17,13 @@ use crate::convert::peer::{
 };
 use crate::type_config::{LeaderId, Vote, log_id};
 
-/// Waits until the leader has a lease, although openraft's own has ended on all replicas.
-async fn quiescent(cluster: &Cluster, leader: u64, group: GroupId) {
-    let replica = cluster.groups(leader).inner.replica(group).unwrap();
-    let lease = replica.timing.election_max;
-    eventually("the group is quiescent", || {
-        let own = replica
-            .raft
-            .metrics()
-            .borrow_watched()
-            .last_quorum_acked?
-            .elapsed();
-        (own > lease * 2 && replica.status().quorum_ack? < lease / 2).then_some(())
-    })
-    .await;
-}
-
-fn others(leader: u64) -> Vec<u64> {
-    (1..=3).filter(|number| *number != leader).collect()
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quiescent_group_keeps_its_leader_and_its_lease_and_takes_the_next_write() {
     let mut cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     cluster.join(4).await;
     let learner = cluster.hold(P0, 4).await;
-    quiescent(&cluster, leader, P0).await;
+    cluster.wait_until_quiescent(P0, leader).await;
     lease
         .wait_until_valid(Duration::from_secs(30))
         .await
@@ -53,7 +33,7 @@ async fn a_quiescent_group_keeps_its_leader_and_its_lease_and_takes_the_next_wri
         cluster.partition(leader).propose(write).await.unwrap(),
         PartitionResponse::Done
     );
-    quiescent(&cluster, leader, P0).await;
+    cluster.wait_until_quiescent(P0, leader).await;
     assert!(
         others(leader)
             .iter()
@@ -68,7 +48,7 @@ async fn a_quiescent_group_keeps_its_leader_and_its_lease_and_takes_the_next_wri
 async fn a_quiescent_group_wakes_when_a_write_is_expected() {
     let cluster = Cluster::with_voters(3).await;
     let (leader, _) = cluster.claim().await;
-    quiescent(&cluster, leader, P0).await;
+    cluster.wait_until_quiescent(P0, leader).await;
     let partition = cluster.partition(leader);
     let expected = openraft_rt_tokio::TokioInstant::now();
     partition.expect_write();
@@ -84,7 +64,7 @@ async fn a_quiescent_group_wakes_when_a_write_is_expected() {
         acked().filter(|acked| **acked >= expected)
     })
     .await;
-    quiescent(&cluster, leader, P0).await;
+    cluster.wait_until_quiescent(P0, leader).await;
     cluster.shutdown().await;
 }
 
@@ -92,7 +72,7 @@ async fn a_quiescent_group_wakes_when_a_write_is_expected() {
 async fn no_replica_of_a_quiescent_group_votes_for_another_leader() {
     let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
-    quiescent(&cluster, leader, P0).await;
+    cluster.wait_until_quiescent(P0, leader).await;
     let vote = Vote {
         leader_id: LeaderId {
             term: 99,
@@ -138,7 +118,7 @@ async fn no_replica_of_a_quiescent_group_votes_for_another_leader() {
 async fn the_lease_of_a_quiescent_leader_that_is_cut_off_ends_before_another_replica_leads() {
     let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
-    quiescent(&cluster, leader, P0).await;
+    cluster.wait_until_quiescent(P0, leader).await;
     cluster.mesh.isolate(node(leader), (1..=3).map(node));
     // As after gossip has reported the leader as dead.
     let campaigns = cluster.groups(others(leader)[0]).clone();
@@ -158,11 +138,11 @@ async fn the_lease_of_a_quiescent_leader_that_is_cut_off_ends_before_another_rep
 async fn the_followers_of_a_quiescent_group_notice_by_themselves_that_their_leader_is_gone() {
     let mut cluster = Cluster::with_voters(3).await;
     let (leader, _) = cluster.claim().await;
-    quiescent(&cluster, leader, P0).await;
+    cluster.wait_until_quiescent(P0, leader).await;
     cluster.kill(leader);
     let next = cluster.write(0..1).await;
     cluster.restart(leader).await;
-    quiescent(&cluster, next, P0).await;
+    cluster.wait_until_quiescent(P0, next).await;
     assert_eq!(cluster.count_applied(leader, 0..1), 1);
     cluster.shutdown().await;
 }
@@ -171,7 +151,7 @@ async fn the_followers_of_a_quiescent_group_notice_by_themselves_that_their_lead
 async fn a_quiescent_group_has_its_own_heartbeats_again_when_a_follower_is_gone() {
     let mut cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
-    quiescent(&cluster, leader, P0).await;
+    cluster.wait_until_quiescent(P0, leader).await;
     let gone = cluster.replica(others(leader)[0], P0);
     cluster.kill(others(leader)[0]);
     let limit = cluster_config(node(1)).election_max * 2;
@@ -190,7 +170,7 @@ async fn a_quiescent_group_has_its_own_heartbeats_again_when_a_follower_is_gone(
 async fn a_replica_acknowledges_only_its_own_leader_and_its_own_log() {
     let cluster = Cluster::with_voters(3).await;
     let (leader, _) = cluster.claim().await;
-    quiescent(&cluster, leader, P0).await;
+    cluster.wait_until_quiescent(P0, leader).await;
     let follower = cluster.groups(others(leader)[0]);
     let replica = follower.inner.replica(P0).unwrap();
     let (vote, last_log) = (replica.vote(), replica.log.last().unwrap());
@@ -281,7 +261,7 @@ async fn a_learner_that_gets_the_only_vote_of_a_quiescent_group_elects_itself() 
 async fn only_a_transfer_by_its_own_leader_releases_a_follower_from_its_promise() {
     let cluster = Cluster::with_voters(3).await;
     let (leader, _) = cluster.claim().await;
-    quiescent(&cluster, leader, P0).await;
+    cluster.wait_until_quiescent(P0, leader).await;
     let follower = cluster.groups(others(leader)[0]);
     let replica = follower.inner.replica(P0).unwrap();
     let (own, hour) = (replica.vote(), Duration::from_secs(3_600));

@@ -20,7 +20,7 @@ use crate::state::state_store::StateStore;
 use crate::type_config::{TypeConfig, log_id};
 
 /// One replica over `stores`. `tail_bytes`: how many synced entries it keeps in memory.
-fn replica(stores: StorePair, tail_bytes: usize) -> (LogWriter, LogStore, StateStore) {
+pub fn replica(stores: StorePair, tail_bytes: usize) -> (LogWriter, LogStore, StateStore) {
     let partition = PartitionId(0);
     let row_prefixes = Arc::new(RowPrefixes::open(stores.state.clone()).unwrap());
     let row_prefix = row_prefixes.allocate().unwrap();
