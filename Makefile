@@ -98,14 +98,14 @@ KUBERNETES := kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=
 sdk-all: export CALLBOARD_INCREMENTS := 10000
 sdk-all: DATABASES := aiosmtpd redis postgresql etcd
 conversations: binaries
-	@.ci/packages python3-venv nodejs java curl jq openssl procps iproute2 chromium promtool $(DATABASES)
+	@.ci/packages python3-venv nodejs go java curl jq openssl procps iproute2 chromium promtool $(DATABASES)
 	@$(if $(filter docs::%,$(or $(PAIRS),docs::)),$(MAKE) --no-print-directory docs)
 	@variables=$$(.ci/sdk $(PAIRS)) && variables+=" CALLBOARD_SITE=$(SITE)" || exit; \
 		$(if $(filter kubernetes::%,$(or $(PAIRS),kubernetes::)),variables+=" CALLBOARD_KUBERNETES=$$(.ci/conda $(KUBERNETES))";) \
 		env $$variables .ci/test -p callboard-tests --test sdk -- --ignored --test-threads=3 $(PAIRS)
 
 rehearsal: binaries ## an ordinary day of a shop in Python: a rollout, new workflow code, a backlog, restarts, growth with a split, and shrinking, under load
-	@.ci/packages python3-venv nodejs java promtool
+	@.ci/packages python3-venv nodejs go java promtool
 	@env $$(.ci/sdk rehearsal::) $(PROGRESS) cargo test --locked -p callboard-tests --test sdk -- --ignored --nocapture rehearsal::whole
 
 mutants: tools ## takes out each rule that makes this safe: a test must go red (MUTANT=name tries one)

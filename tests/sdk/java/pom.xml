@@ -9,7 +9,7 @@
     <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <target>target</target>
-    <!-- The latest release in which dapr-sdk-actors and dapr-sdk-springboot resolve. -->
+    <!-- Raise this only to a release that also has dapr-sdk-actors and dapr-sdk-springboot. -->
     <dapr.version>1.16.1</dapr.version>
   </properties>
   <dependencyManagement>
