@@ -152,7 +152,7 @@ bench: dist ## speed of the shipped binary: a node, three nodes and the ingress 
 
 cost: build ## instructions, allocations, system calls and context switches of a request, with their change; rewrites tests/COST.md
 	@.ci/packages valgrind
-	@$(RELEASE) bench cost --record tests/COST.md
+	@$(RELEASE) bench cost --duration 15s --record tests/COST.md
 
 bench-limits: build ## the tests with an upper limit on real time, one at a time, with the optimised binary (needs an idle machine)
 	@.ci/packages nftables faketime
