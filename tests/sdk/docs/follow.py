@@ -257,6 +257,9 @@ def main():
     page, language, *inside = sys.argv[1:]
     # A background job ignores Ctrl-C, and the terminals would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    # Containers often set this, and a reader's shell does not. With it, `print` writes the newline separately, and a
+    # line of another thread can come before that.
+    os.environ.pop("PYTHONUNBUFFERED", None)
 
     if inside:
         folder = Path(inside[0])
