@@ -38,6 +38,9 @@ use crate::type_config::{MembershipChange, ReplicaMember, TypeConfig};
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long this replica waits for the next leader to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The maximum number of entries that the next leader may lack when this replica gives up the
+/// leadership. The group takes no writes until it has them.
+const MAX_SUCCESSOR_LAG: u64 = 64;
 
 impl GroupReplica {
     /// Adds a replica that follows the log without a vote.
@@ -201,16 +204,18 @@ impl GroupReplica {
             .map_err(|error| self.stopped_error(error))
     }
 
-    /// Waits until `successor` has stored all entries that the log has now, or until this replica
-    /// stops leading.
+    /// Waits until `successor` has stored all entries that the log has now, and lacks at most
+    /// [`MAX_SUCCESSOR_LAG`] of those that follow. Also returns if this replica stops leading.
     ///
     /// A leadership that is given up cannot be taken back, so the successor's disk must work.
     /// Heartbeats do not show that: their responses wait for no sync.
     async fn wait_for_catch_up(&self, successor: ReplicaId) -> Result<(), ChangeError> {
         let end = self.log.last().map_or(0, |last| last.index);
         let is_caught_up = |metrics: &RaftMetrics<TypeConfig>| {
+            let latest = metrics.last_log_index.unwrap_or(0);
+            let needed = end.max(latest.saturating_sub(MAX_SUCCESSOR_LAG));
             !metrics.state.is_leader()
-                || self.matched_indexes(metrics).get(&successor) >= Some(&end)
+                || self.matched_indexes(metrics).get(&successor) >= Some(&needed)
         };
 
         let wait = self.raft.wait(Some(CATCH_UP_TIMEOUT));

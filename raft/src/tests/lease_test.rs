@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use callboard_machine::partition::PartitionResponse;
+use futures_util::FutureExt;
 
 use super::cluster::{Cluster, P0, cluster_config, eventually, node, others};
 use super::*;
@@ -70,7 +71,7 @@ async fn a_lapsed_lease_is_valid_again_when_the_quorum_answers_and_no_other_lead
     let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
     // Heartbeats arrive, so no replica campaigns; but their responses are lost.
-    for other in (1..=3).filter(|number| *number != leader) {
+    for other in others(leader) {
         cluster.mesh.cut(node(other), node(leader));
     }
     eventually("the lease lapses", || lease.check().is_err().then_some(())).await;
@@ -182,6 +183,66 @@ async fn a_claim_that_is_applied_during_a_transfer_gives_no_ownership() {
     cluster.mesh.heal();
     transfer.await.unwrap().ok();
     cluster.claim().await;
+    cluster.shutdown().await;
+}
+
+/// Until that voter had the entries, no node would own the partition.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leadership_is_not_transferred_to_a_voter_that_lacks_many_entries() {
+    let cluster = Cluster::with_voters(3).await;
+    let (leader, _) = cluster.claim().await;
+    let [to, _] = others(leader);
+    cluster.mesh.cut(node(leader), node(to));
+    cluster.write(0..100).await;
+    let (_, lease) = cluster.claim().await;
+
+    let transfer = cluster
+        .groups(leader)
+        .transfer_leader(P0, cluster.replica(to, P0))
+        .await;
+
+    assert!(
+        matches!(transfer, Err(ChangeError::Behind { lag: 65.., .. })),
+        "{transfer:?}"
+    );
+    lease.check().unwrap();
+    cluster.mesh.heal();
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leadership_is_not_transferred_to_a_voter_that_falls_behind_during_the_wait() {
+    let cluster = Cluster::with_voters(3).await;
+    let (leader, _) = cluster.claim().await;
+    let [to, _] = others(leader);
+    let target = cluster.replica(to, P0);
+    cluster.wait_until_caught_up(P0, target).await;
+
+    // The voter has received the whole log, but has not stored the last entry.
+    let memory = cluster.nodes[&node(to)].memory.clone();
+    memory.hold_commits();
+    cluster.claim().await;
+    let end = cluster.status(leader, P0).unwrap().last_log;
+    eventually("the voter has received the log", || {
+        (cluster.status(to, P0)?.last_log >= end).then_some(())
+    })
+    .await;
+    let mut transfer = Box::pin(cluster.groups(leader).transfer_leader(P0, target));
+    assert!(transfer.as_mut().now_or_never().is_none());
+
+    // It stores that entry, and gets none of the later ones.
+    cluster.mesh.cut(node(leader), node(to));
+    cluster.write(0..100).await;
+    let (_, lease) = cluster.claim().await;
+    memory.release_commits();
+
+    let transfer = transfer.await;
+    assert!(
+        matches!(transfer, Err(ChangeError::Behind { lag: 65.., .. })),
+        "{transfer:?}"
+    );
+    lease.check().unwrap();
+    cluster.mesh.heal();
     cluster.shutdown().await;
 }
 
