@@ -64,7 +64,7 @@
 //!   (`group/server.rs`, `handle_vote`).
 //! - A leader gives up nothing before its successor has stored the log (`group/changes.rs`,
 //!   `wait_for_catch_up`). A former leader that has just restarted does not campaign against that
-//!   successor (`group/replica.rs`, `election_loop`).
+//!   successor (`group/replica.rs`, `campaign_early`).
 //! - A replica whose log has less than its mark (the log's end, recorded in a separate file) votes
 //!   only for nodes that have those entries; an only voter does not start (`log/marked_log.rs`,
 //!   `check_end` in `group/replica.rs`).

@@ -38,6 +38,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt::Display;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
@@ -676,35 +677,11 @@ impl GroupReplica {
     }
 
     /// Checks at each beat whether this voter may campaign.
-    ///
-    /// In two cases it does not wait for the election timeout:
-    ///
-    /// - It is the only voter. The timeout may never come, because its former leader goes on
-    ///   sending heartbeats.
-    /// - It was the leader, has just restarted, and has not followed or voted for another replica
-    ///   since. Followers that have restarted too vote for it at once, and the others when its
-    ///   lease has ended.
     async fn election_loop(&self, server: &ServerMetrics) -> Infallible {
-        let replica = self.state.replica;
-        let is_follower = server.state == ServerState::Follower;
-        let is_only_voter = has_sole_voter(server.membership_config.get_joint_config(), replica);
-        // No lease protects the successor of a transfer before its first append. A replica that has
-        // voted for it, and then campaigned early, would depose it.
-        let has_own_vote = server.vote.leader_id.voted_for == replica;
-
-        let mut has_elected_itself = false;
+        let mut may_campaign_early = server.state == ServerState::Follower;
         loop {
-            // A trigger fails if the group has stopped. `supervise` notices that.
-            if is_follower && !self.is_missing_entries() {
-                if is_only_voter {
-                    // Only once: the metrics show a candidate only after its vote is synced, and
-                    // each further request would begin another term.
-                    if !std::mem::replace(&mut has_elected_itself, true) {
-                        let _ = self.raft.trigger().elect(WITHOUT_PRE_VOTE).await;
-                    }
-                } else if has_own_vote && self.former_leader() == Some(replica) {
-                    let _ = self.raft.trigger().elect(WITH_PRE_VOTE).await;
-                }
+            if may_campaign_early && !self.is_missing_entries() {
+                may_campaign_early = self.campaign_early(server).await.is_continue();
             }
 
             // In a quiescent group, openraft's timeout has passed long ago, and all voters get here
@@ -716,6 +693,34 @@ impl GroupReplica {
 
             next_beat(self.timing.heartbeat).await;
         }
+    }
+
+    /// Campaigns in the two cases in which a follower does not wait for the election timeout:
+    ///
+    /// - It is the only voter. The timeout may never come, because its former leader goes on
+    ///   sending heartbeats.
+    /// - It was the leader, has just restarted, and has not followed or voted for another replica
+    ///   since. Followers that have restarted too vote for it at once, and the others when its
+    ///   lease has ended.
+    ///
+    /// Returns `Break` if it must not be called again until `server` has changed.
+    async fn campaign_early(&self, server: &ServerMetrics) -> ControlFlow<()> {
+        let replica = self.state.replica;
+        if has_sole_voter(server.membership_config.get_joint_config(), replica) {
+            // A trigger fails if the group has stopped. `supervise` notices that.
+            let _ = self.raft.trigger().elect(WITHOUT_PRE_VOTE).await;
+            // The metrics show a candidate only after its vote is synced, and each further request
+            // would begin another term.
+            return ControlFlow::Break(());
+        }
+
+        // No lease protects the successor of a transfer before its first append. A replica that has
+        // voted for it, and then campaigned early, would depose it.
+        let has_own_vote = server.vote.leader_id.voted_for == replica;
+        if has_own_vote && self.former_leader() == Some(replica) {
+            let _ = self.raft.trigger().elect(WITH_PRE_VOTE).await;
+        }
+        ControlFlow::Continue(())
     }
 
     fn enable_election_timer(&self, is_enabled: bool) {
