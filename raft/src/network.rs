@@ -20,7 +20,7 @@ use futures_util::future::BoxFuture;
 
 pub mod client;
 pub mod link;
-mod pipeline;
+pub mod pipeline;
 pub mod rate_limit;
 #[cfg(test)]
 mod scripted_test;

@@ -62,7 +62,8 @@ const APPENDS_PER_ROUND_TRIP: u32 = 16;
 /// How much later than the leader a follower of a partition may learn what is committed.
 const COMMIT_DELAY: Duration = Duration::from_millis(50);
 
-type AppendRequest = AppendEntriesRequest<TypeConfig>;
+/// An append, as openraft asks for it.
+pub type AppendRequest = AppendEntriesRequest<TypeConfig>;
 /// The result of an append, as reported to openraft.
 pub type AppendOutcome = Result<AppendResult<TypeConfig>, RpcError>;
 

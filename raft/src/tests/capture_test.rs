@@ -10,7 +10,7 @@ use callboard_storage::MemoryDisk;
 use callboard_types::{GroupId, PartitionId, ReplicaId};
 use futures_util::FutureExt;
 
-use super::cluster::{Cluster, P0, eventually, node};
+use super::cluster::{Cluster, P0, eventually, node, others};
 use super::{NOW, actor, claim, command, first_partition, put_reminder, start_in, upsert};
 use crate::{CapturedRow, Groups};
 
@@ -228,11 +228,9 @@ async fn a_replaced_leader_ends_no_cut_and_its_successor_has_all_changes() {
     }
     let old = cluster.write(1..2).await;
     assert!(cluster.groups(old).hold_for_cut(1, LONG));
-    let others: Vec<u64> = (1..=3).filter(|number| *number != old).collect();
-    cluster
-        .mesh
-        .isolate(node(old), others.iter().copied().map(node));
-    let next = cluster.leader_among(P0, &others).await;
+    let rest = others(old);
+    cluster.mesh.isolate(node(old), rest.map(node));
+    let next = cluster.leader_among(P0, &rest).await;
     assert!(cluster.groups(old).release_cut(1).await.is_empty());
     let kept = || Some(changes(cluster.groups(next), LOG, begin)).filter(|kept| !kept.is_empty());
     assert_eq!(

@@ -6,7 +6,7 @@ use callboard_storage::{LogSlot, StateTable, keyspace};
 use callboard_types::{GroupId, ReplicaId};
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::cluster::{Cluster, P0, eventually, node};
+use super::cluster::{Cluster, P0, eventually, node, others};
 use super::*;
 use crate::type_config::{EntryPayload, GroupMembership};
 use crate::{ChangeError, HoldError, ReplicaRole};
@@ -324,8 +324,8 @@ async fn a_change_that_its_leader_did_not_finish_is_finished_by_the_next() {
     cluster.write(0..10).await;
     let leader = cluster.leader(P0).await;
     let fresh = cluster.add_learner(P0, 4).await;
-    let dropped = (1..=3).rev().find(|number| *number != leader).unwrap();
-    let staying: Vec<u64> = (1..=3).filter(|number| *number != dropped).collect();
+    let [_, dropped] = others(leader);
+    let staying = others(dropped);
     let voters: BTreeSet<_> = staying
         .iter()
         .map(|number| cluster.replica(*number, P0))
@@ -412,7 +412,7 @@ async fn invalid_changes_are_refused() {
             .await
     ));
     assert!(refused(groups.remove_learner(P0, own).await));
-    let follower = (1..=3).find(|number| *number != leader).unwrap();
+    let [follower, _] = others(leader);
     assert!(refused(
         groups
             .remove_learner(P0, cluster.replica(follower, P0))

@@ -11,9 +11,7 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use openraft::errors::{ReplicationClosed, StreamingError};
 use openraft::network::RPCOption;
 use openraft::network::v2::RaftNetworkV2;
-use openraft::raft::{
-    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
-};
+use openraft::raft::{SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{Instant as _, RaftMetrics, RaftNetworkFactory};
 use openraft_rt_tokio::TokioInstant;
 use tokio::sync::mpsc;
@@ -22,14 +20,12 @@ use super::cluster::P0;
 use super::*;
 use crate::group::replica::Raft;
 use crate::network::link::RpcError;
+use crate::network::pipeline::{AppendOutcome, AppendRequest};
 use crate::state::command_loader::CommandLoader;
 use crate::state::snapshot::{GroupSnapshot, SnapshotChunks};
 use crate::type_config::{
     ElectionTiming, LogProposal, ReplicaMember, TypeConfig, Vote, raft_config,
 };
-
-type AppendRequest = AppendEntriesRequest<TypeConfig>;
-type AppendOutcome = Result<AppendResult<TypeConfig>, RpcError>;
 
 const LEARNER: u64 = 2;
 

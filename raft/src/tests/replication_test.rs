@@ -8,7 +8,7 @@ use futures_util::TryStreamExt;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::storage::RaftLogReader;
 
-use super::cluster::{Cluster, P0, eventually, node};
+use super::cluster::{Cluster, P0, eventually, node, others};
 use super::*;
 use crate::convert::peer::{ReplicaResponse, append_to_proto, encode_message, vote_to_proto};
 use crate::state::command_loader::CommandLoader;
@@ -70,9 +70,7 @@ async fn a_node_that_starts_with_an_older_copy_of_its_data_gets_the_rest_and_har
     let mut cluster = Cluster::with_voters(3).await;
     cluster.write(0..20).await;
     let leader = cluster.leader(P0).await;
-    let follower = (1..=3)
-        .find(|number| *number != leader)
-        .expect("there are three");
+    let [follower, _] = others(leader);
     cluster.await_keys(follower, 0..20).await;
     let older = cluster.nodes[&node(follower)].memory.copy();
     cluster.write(20..40).await;
@@ -90,16 +88,14 @@ async fn a_node_that_starts_with_an_older_copy_of_its_data_gets_the_rest_and_har
 async fn a_replica_that_has_lost_entries_gives_no_vote_until_it_has_them_again() {
     let mut cluster = Cluster::with_voters(3).await;
     let leader = cluster.write(0..10).await;
-    let follower = (1..=3)
-        .find(|number| *number != leader)
-        .expect("there are three");
+    let [follower, _] = others(leader);
     cluster.await_keys(follower, 0..10).await;
     let older = cluster.nodes[&node(follower)].memory.copy();
     cluster.write(10..20).await;
     cluster.kill(follower);
     cluster.mesh.isolate(node(follower), (1..=3).map(node));
     cluster.restart_with(follower, older).await;
-    let rest: Vec<u64> = (1..=3).filter(|number| *number != follower).collect();
+    let rest = others(follower);
     let leader = cluster
         .status(cluster.leader_among(P0, &rest).await, P0)
         .unwrap();
@@ -225,10 +221,7 @@ async fn an_append_is_no_change_of_the_groups_of_its_follower() {
 async fn a_voter_that_has_just_started_votes_only_for_its_former_leader() {
     let mut cluster = Cluster::with_voters(3).await;
     let leader = cluster.write(0..10).await;
-    let rest: Vec<u64> = (1..=3).filter(|number| *number != leader).collect();
-    let [voter, other] = rest[..] else {
-        panic!("there are three")
-    };
+    let [voter, other] = others(leader);
     cluster.await_keys(voter, 0..10).await;
     cluster.kill(voter);
     cluster.mesh.isolate(node(voter), (1..=3).map(node));
@@ -271,7 +264,7 @@ async fn a_minority_commits_nothing() {
         let partition = cluster.partition(leader);
         tokio::spawn(async move { partition.propose(write).await })
     };
-    let rest: Vec<u64> = (1..=3).filter(|number| *number != leader).collect();
+    let rest = others(leader);
     cluster.leader_among(P0, &rest).await;
     assert_eq!(cluster.count_applied(leader, 0..1), 0);
     cluster.write(1..10).await;
@@ -377,14 +370,11 @@ async fn a_write_that_only_the_followers_have_synced_survives_the_end_of_all() {
 async fn a_wiped_disk_neither_votes_nor_answers_under_its_old_id() {
     let mut cluster = Cluster::with_voters(3).await;
     let leader = cluster.write(0..10).await;
-    let wiped = (1..=3).find(|number| *number != leader).unwrap();
+    let [wiped, third] = others(leader);
     let old = cluster.replica(wiped, P0);
     cluster.kill(wiped);
     cluster.restart_wiped(wiped).await;
     // Without the third node there is no quorum, and the wiped one must not count.
-    let third = (1..=3)
-        .find(|number| ![leader, wiped].contains(number))
-        .unwrap();
     cluster.mesh.isolate(node(third), (1..=3).map(node));
     let partition = cluster.partition(leader);
     let lease = partition.claim(9, NOW, Duration::from_secs(1));
@@ -424,7 +414,7 @@ async fn a_wiped_disk_neither_votes_nor_answers_under_its_old_id() {
 async fn lost_answers_do_not_stop_replication() {
     let cluster = Cluster::with_voters(3).await;
     let leader = cluster.write(0..10).await;
-    for other in (1..=3).filter(|number| *number != leader) {
+    for other in others(leader) {
         cluster
             .mesh
             .drop_next_responses(node(leader), node(other), 5);
@@ -445,7 +435,7 @@ async fn lost_answers_do_not_stop_replication() {
 async fn a_replica_that_gets_no_heartbeats_does_not_disturb_the_others() {
     let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
-    let cut_off = (1..=3).find(|number| *number != leader).unwrap();
+    let [cut_off, _] = others(leader);
     let term = cluster.status(leader, P0).unwrap().term;
     // It gets no heartbeat, and may ask for votes.
     cluster.mesh.cut(node(leader), node(cut_off));
@@ -515,7 +505,7 @@ async fn an_entry_larger_than_a_message_still_arrives() {
 async fn a_slow_link_delays_only_the_replica_behind_it() {
     let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
-    let slow = (1..=3).find(|number| *number != leader).unwrap();
+    let [slow, _] = others(leader);
     cluster
         .mesh
         .delay(node(leader), node(slow), Duration::from_millis(40));
@@ -543,7 +533,7 @@ async fn a_slow_link_delays_only_the_replica_behind_it() {
 async fn a_replica_takes_no_message_that_is_meant_for_another() {
     let cluster = Cluster::with_voters(3).await;
     let (leader, _) = cluster.claim().await;
-    let follower = (1..=3).find(|number| *number != leader).unwrap();
+    let [follower, _] = others(leader);
     let own = cluster.replica(follower, P0).0;
     let vote = Vote {
         leader_id: LeaderId {

@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use super::cluster::{Cluster, P0};
+use super::cluster::{Cluster, P0, others};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make bench-limits"]
 async fn a_killed_leader_is_replaced_in_time() {
     let mut cluster = Cluster::with_voters(3).await;
     let killed = cluster.write(0..50).await;
-    let rest: Vec<u64> = (1..=3).filter(|number| *number != killed).collect();
+    let rest = others(killed);
 
     let began = Instant::now();
     cluster.kill(killed);
@@ -26,7 +26,7 @@ async fn a_killed_leader_is_replaced_in_time() {
 async fn the_leadership_is_transferred_in_time() {
     let cluster = Cluster::with_voters(3).await;
     let (leader, lease) = cluster.claim().await;
-    let to = (1..=3).find(|number| *number != leader).unwrap();
+    let [to, _] = others(leader);
     let target = cluster.replica(to, P0);
 
     let began = Instant::now();
