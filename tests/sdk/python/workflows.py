@@ -1,6 +1,7 @@
 """A worker with its client. Prints the output of each workflow, and then goes on as a worker."""
 
 import itertools
+import os
 import threading
 from datetime import timedelta
 
@@ -92,7 +93,8 @@ def loop(ctx, number):
 
 def report(instance):
     state = client.wait_for_workflow_completion(instance, timeout_in_seconds=120)
-    print(f'output: {instance} {state.serialized_output}', flush=True)
+    # One write, so that no log line of the worker's threads comes before the newline.
+    os.write(1, f'output: {instance} {state.serialized_output}\n'.encode())
 
 
 def run(instance, workflow, input):
