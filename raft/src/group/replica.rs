@@ -15,8 +15,8 @@
 //! no record on disk says so. This leader is the replica of its last vote: when it gave that
 //! vote, it had confirmed no other lease that still ran. For the length of a lease the replica is
 //! *bound* to it: it votes for no other replica, and does not campaign itself, so that the leader's
-//! lease holds even if voters restart. The former leader campaigns at once, so a cluster that
-//! starts again as a whole soon has its leaders.
+//! lease holds even if voters restart. The former leader campaigns at once, unless it has followed
+//! or voted for another replica since. So a cluster that restarts as a whole soon has its leaders.
 //!
 //! A node may start with an older copy of its data. Its replicas then lack entries that they have
 //! confirmed, and that may be committed only because of that. A leader says in each append what the

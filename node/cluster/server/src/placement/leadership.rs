@@ -1,9 +1,10 @@
 //! Hands the leadership of groups over to other nodes.
 //!
 //! The owner of a partition first asks the other node whether it can take over. Only then does it
-//! end its epoch and send the hand-over notice with its running turns, so a slow or dead successor
-//! delays no call. The transfer itself is Raft's (Ongaro, "Consensus: Bridging Theory and
-//! Practice", 2014, section 3.10).
+//! end its epoch and send the hand-over notice with its running turns, so a successor that does not
+//! respond delays no call. One that responds, but does not store the log, delays calls until the
+//! transfer gives up after 2 s. The transfer itself is Raft's (Ongaro, "Consensus: Bridging Theory
+//! and Practice", 2014, section 3.10).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
