@@ -86,6 +86,11 @@ fn text_of(value: &Value) -> &str {
     value.as_str().expect("a text")
 }
 
+fn name_of(table: &Path) -> &str {
+    let name = table.file_name().and_then(|name| name.to_str());
+    name.expect("a table has a name")
+}
+
 /// Changes one bit in the middle of the largest table of the node's state, and returns the file.
 fn damage(node: &Node) -> PathBuf {
     damage_at(node, |size| vec![size / 2])
@@ -117,16 +122,16 @@ fn damage_at(node: &Node, places: impl Fn(usize) -> Vec<usize>) -> PathBuf {
 async fn a_node_whose_data_is_damaged_while_it_runs_gets_it_from_the_others() {
     is_repaired(random_items(|key| key), async |node, _| {
         node.restart_ready().await;
-        // A compaction may replace the table before a check reads it, with blocks from memory. Then
-        // the damage is gone.
-        let mut file = damage(node);
+        // A compaction may replace the table, with blocks from memory. Then the damage is gone, but
+        // a check that has opened the table already still reports it.
+        let mut damaged: Vec<PathBuf> = Vec::new();
         eventually(TIMEOUT, "the log names a damaged table", async || {
-            let is_gone = !file.exists();
-            if node.log().contains(&*file.file_name()?.to_string_lossy()) {
-                return Some(file.clone());
+            let log = node.log();
+            if let Some(named) = damaged.iter().find(|file| log.contains(name_of(file))) {
+                return Some(named.clone());
             }
-            if is_gone {
-                file = damage(node);
+            if !damaged.iter().any(|file| file.exists()) {
+                damaged.push(damage(node));
             }
             None
         })
@@ -402,12 +407,7 @@ async fn is_repaired(items: Vec<Value>, harm: impl AsyncFnOnce(&mut Node, &[Valu
     cluster.node_mut(0).terminate();
     cluster.node_mut(0).wait_exit(TIMEOUT).await;
     let file = harm(cluster.node_mut(0), &items).await;
-    let name = file
-        .file_name()
-        .expect("a table has a name")
-        .to_string_lossy()
-        .into_owned();
-    cluster.node(0).wait_log(&name, TIMEOUT).await;
+    cluster.node(0).wait_log(name_of(&file), TIMEOUT).await;
     begins_anew(&cluster, 0).await;
     expect_saved(cluster.node(2), &items).await;
     // Without node 1, reads need the copies of node 0.
