@@ -159,6 +159,8 @@ async fn over_grpc(numbers: Numbers, app: &str, mut api: Client) -> Vec<String> 
             .insert(HASH_KEY, number.parse().expect("a number is a value"));
         if let Err(status) = api.invoke_service(asked).await {
             failed.push(format!("gRPC call {number}: {status}"));
+            // While the runtime of a failed test ends, calls fail without waiting for anything.
+            tokio::task::yield_now().await;
         }
     }
     failed
