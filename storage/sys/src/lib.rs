@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | a clock that counts sleep | `CLOCK_BOOTTIME` | `CLOCK_MONOTONIC_RAW` |
 //! | processes | `/proc` | `sysctl` and `libproc` |
-//! | sockets | `/proc/net` | `libproc`, for the processes of this user |
+//! | sockets | `/proc/net` and `sock_diag` | `libproc`, for the processes of this user |
 //! | memory | `/proc/meminfo` and control groups | the statistics of Mach |
 //!
 //! # Durability
@@ -35,7 +35,7 @@ pub use platform::{
     private_memory, process_ids, process_info, resident_memory, start_since_boot, this_binary,
     thread_usage, time_awake, time_since_boot,
 };
-pub use socket_table::SocketTable;
+pub use socket_table::{SocketTable, connection_user};
 pub use types::{MemoryPool, ProcessInfo, ProcessState, SocketEntry, SocketProtocol, ThreadUsage};
 
 /// Lists the direct children of a process.

@@ -1,6 +1,7 @@
 //! Linux. Most facts come from the files of `proc(5)`.
 
 mod memory;
+mod sock_diag;
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,6 +20,7 @@ use tokio::io::unix::AsyncFd;
 
 use crate::types::{ProcessInfo, ProcessState, SocketEntry, SocketProtocol, ThreadUsage};
 pub use memory::{machine_memory, memory_limit, memory_pools};
+pub(crate) use sock_diag::query_connection_user;
 
 /// Reads the time since the start of the machine, including the time in which it was suspended. It
 /// never goes back, and is the same in all processes. Leases must use this clock.

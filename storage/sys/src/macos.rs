@@ -242,6 +242,11 @@ pub(crate) fn sockets(protocol: SocketProtocol) -> Vec<(u64, SocketEntry)> {
         .collect()
 }
 
+/// macOS has no query for one socket.
+pub(crate) fn query_connection_user(_local: SocketAddr, _remote: SocketAddr) -> Option<u32> {
+    None
+}
+
 pub(crate) fn socket_keys(pid: u32) -> Vec<u64> {
     vec![u64::from(pid)]
 }

@@ -1,12 +1,32 @@
 //! The open sockets of the machine, and the processes that hold them.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 #[cfg(target_os = "linux")]
 use crate::linux as platform;
 #[cfg(target_os = "macos")]
 use crate::macos as platform;
 use crate::types::{SocketEntry, SocketProtocol};
+
+/// How many snapshots are searched for a connection, because one may lack it.
+const SNAPSHOT_ATTEMPTS: usize = 3;
+
+/// Returns the id of the user whose TCP socket at `local` is connected to `remote`, or `None` if no
+/// process has such a socket open.
+///
+/// On Linux, an open connection is found in microseconds. All other cases read the [`SocketTable`].
+pub fn connection_user(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
+    let search_snapshot = |_| {
+        let table = SocketTable::read(SocketProtocol::Tcp, |socket| {
+            socket.local == local && socket.remote == Some(remote)
+        });
+        table.entries().next().map(|socket| socket.user)
+    };
+
+    platform::query_connection_user(local, remote)
+        .or_else(|| (0..SNAPSHOT_ATTEMPTS).find_map(search_snapshot))
+}
 
 /// A snapshot of sockets. The system may leave a socket out while others open and close.
 #[derive(Debug)]
@@ -16,7 +36,8 @@ pub struct SocketTable {
 }
 
 impl SocketTable {
-    /// Reads the sockets of IPv4 and IPv6 that pass `filter`. This can take milliseconds.
+    /// Reads the sockets of IPv4 and IPv6 that pass `filter`. This can take seconds on a busy
+    /// machine with tens of thousands of sockets, even if they are closed.
     pub fn read(protocol: SocketProtocol, filter: impl Fn(&SocketEntry) -> bool) -> Self {
         let mut by_key = BTreeMap::<_, Vec<_>>::new();
         for (key, entry) in platform::sockets(protocol) {

@@ -1,5 +1,6 @@
 //! What both systems must do alike.
 
+use std::io::Read;
 use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsFd;
 use std::process::{Child, Command, Stdio};
@@ -97,6 +98,35 @@ fn a_listener_and_its_client_belong_to_this_process() {
         assert_eq!(table.held_by(std::process::id()).first(), Some(&expected));
         assert_eq!(table.held_by(std::os::unix::process::parent_id()), []);
     }
+}
+
+/// Linux shows a closed socket as root's, so a stranger could pass for root by closing early.
+#[test]
+fn a_connection_has_a_user_until_it_is_closed() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = listener.local_addr().unwrap();
+    let connection = TcpStream::connect(server).unwrap();
+    let client = connection.local_addr().unwrap();
+    let user = rustix::process::geteuid().as_raw();
+    assert_eq!(connection_user(client, server), Some(user));
+
+    // Wait for the close: a child that another test is starting may hold the socket for a moment.
+    drop(connection);
+    let (mut accepted, _) = listener.accept().unwrap();
+    assert_eq!(accepted.read(&mut [0]).unwrap(), 0);
+
+    assert_eq!(connection_user(client, server), None);
+}
+
+#[test]
+fn a_listener_does_not_count_as_a_connection() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let nobody = "127.0.0.1:1".parse().unwrap();
+
+    assert_eq!(
+        connection_user(listener.local_addr().unwrap(), nobody),
+        None
+    );
 }
 
 #[test]

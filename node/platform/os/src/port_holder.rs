@@ -17,8 +17,6 @@ use rustix::process::{Pid, geteuid, getpgrp};
 
 /// The maximum number of characters displayed of a command line.
 const MAX_COMMAND_CHARS: usize = 120;
-/// How many times a connection is looked up, because a snapshot of the sockets may lack it.
-const LOOKUP_ATTEMPTS: usize = 3;
 /// The maximum time to connect to a port of this machine.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -78,15 +76,8 @@ fn holders(protocol: SocketProtocol, ip: IpAddr, port: u16) -> impl Iterator<Ite
 /// Whether a connection that was accepted at `local` comes from another user of this machine. That
 /// is assumed if it comes from this machine, and the kernel does not say that it is this user's.
 pub fn is_from_other_user(local: SocketAddr, remote: SocketAddr) -> bool {
-    let find_client_user = || {
-        let clients = SocketTable::read(SocketProtocol::Tcp, |socket| {
-            socket.local == remote && socket.remote == Some(local)
-        });
-        clients.entries().next().map(|socket| socket.user)
-    };
-
     let is_local = local.ip().is_loopback() || is_local_address(remote.ip());
-    is_local && (0..LOOKUP_ATTEMPTS).find_map(|_| find_client_user()) != Some(geteuid().as_raw())
+    is_local && callboard_sys::connection_user(remote, local) != Some(geteuid().as_raw())
 }
 
 /// The addresses on which the processes of a group listen for TCP connections.
