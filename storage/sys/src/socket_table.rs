@@ -15,7 +15,8 @@ const SNAPSHOT_ATTEMPTS: usize = 3;
 /// Returns the id of the user whose TCP socket at `local` is connected to `remote`, or `None` if no
 /// process has such a socket open.
 ///
-/// On Linux, an open connection is found in microseconds. All other cases read the [`SocketTable`].
+/// On Linux, one query usually finds an established connection. If it does not, and on macOS, this
+/// reads the [`SocketTable`], which is slow.
 pub fn connection_user(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     let search_snapshot = |_| {
         let table = SocketTable::read(SocketProtocol::Tcp, |socket| {

@@ -1,6 +1,5 @@
 //! What both systems must do alike.
 
-use std::io::Read;
 use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsFd;
 use std::process::{Child, Command, Stdio};
@@ -110,12 +109,23 @@ fn a_connection_has_a_user_until_it_is_closed() {
     let user = rustix::process::geteuid().as_raw();
     assert_eq!(connection_user(client, server), Some(user));
 
-    // Wait for the close: a child that another test is starting may hold the socket for a moment.
+    // A child that another test is starting may hold the socket for a moment. The kernel lists a
+    // closed one for a minute.
     drop(connection);
-    let (mut accepted, _) = listener.accept().unwrap();
-    assert_eq!(accepted.read(&mut [0]).unwrap(), 0);
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while connection_user(client, server).is_some() {
+        assert!(Instant::now() < deadline, "it still has a user");
+    }
+}
 
-    assert_eq!(connection_user(client, server), None);
+#[test]
+fn a_connection_has_no_user_before_it_is_accepted() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = listener.local_addr().unwrap();
+    let connection = TcpStream::connect(server).unwrap();
+    let client = connection.local_addr().unwrap();
+
+    assert_eq!(connection_user(server, client), None);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use netlink_packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
-use netlink_packet_sock_diag::{AF_INET, AF_INET6, IPPROTO_TCP, SockDiagMessage, TCP_LISTEN};
+use netlink_packet_sock_diag::{AF_INET, AF_INET6, IPPROTO_TCP, SockDiagMessage, TCP_ESTABLISHED};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
 
 /// `INET_DIAG_NOCOOKIE`: the addresses alone select the socket.
@@ -12,8 +12,9 @@ const ANY_COOKIE: [u8; 8] = [0xff; 8];
 /// Enough for the description of one socket without extensions.
 const RESPONSE_BYTES: usize = 4 << 10;
 
-/// Returns the user of an open TCP connection, in a time that does not depend on the number of
-/// sockets. `None` if there is no such connection, or the kernel lacks this interface.
+/// Returns the user of an established TCP connection, in a time that does not depend on the number
+/// of sockets. `None` if there is no such connection, if its socket is bound to a device, or if the
+/// kernel lacks this interface.
 pub(crate) fn query_connection_user(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     let request = InetRequest {
         family: if local.is_ipv4() { AF_INET } else { AF_INET6 },
@@ -34,10 +35,10 @@ pub(crate) fn query_connection_user(local: SocketAddr, remote: SocketAddr) -> Op
         return None;
     };
 
-    // Without such a connection, the kernel describes a listener at `local` instead. A closed
-    // socket has no inode, and the kernel shows it as root's.
+    // The kernel may describe another socket instead: a listener at `local`, or one that is still
+    // connecting. A socket that no process holds has no inode, and its user is not reliable.
     let socket = response.header;
-    (socket.state != TCP_LISTEN && socket.inode != 0).then_some(socket.uid)
+    (socket.state == TCP_ESTABLISHED && socket.inode != 0).then_some(socket.uid)
 }
 
 /// Sends one request to the kernel. Returns `None` after any error.
@@ -62,10 +63,10 @@ fn ask(request: SockDiagMessage) -> Option<SockDiagMessage> {
     let (length, _) = rustix::net::recv(&socket, &mut response, RecvFlags::DONTWAIT).ok()?;
 
     let response = NetlinkMessage::deserialize(&response[..length]).ok()?;
-    match response.payload {
-        NetlinkPayload::InnerMessage(response) => Some(response),
-        _ => None,
-    }
+    let NetlinkPayload::InnerMessage(response) = response.payload else {
+        return None;
+    };
+    Some(response)
 }
 
 #[cfg(test)]
