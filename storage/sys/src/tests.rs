@@ -99,7 +99,8 @@ fn a_listener_and_its_client_belong_to_this_process() {
     }
 }
 
-/// Linux shows a closed socket as root's, so a stranger could pass for root by closing early.
+/// Linux reports user id 0 for a closed socket. If that counted, a node that runs as root would
+/// accept a client of any local user that sends its request and closes the connection at once.
 #[test]
 fn a_connection_has_a_user_until_it_is_closed() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -109,8 +110,8 @@ fn a_connection_has_a_user_until_it_is_closed() {
     let user = rustix::process::geteuid().as_raw();
     assert_eq!(connection_user(client, server), Some(user));
 
-    // A child that another test is starting may hold the socket for a moment. The kernel lists a
-    // closed one for a minute.
+    // A process that another test is spawning may hold a copy of the descriptor for a moment. The
+    // timeout is shorter than the 60 s for which the kernel still lists the closed socket.
     drop(connection);
     let deadline = Instant::now() + Duration::from_secs(20);
     while connection_user(client, server).is_some() {
@@ -131,10 +132,10 @@ fn a_connection_has_no_user_before_it_is_accepted() {
 #[test]
 fn a_listener_does_not_count_as_a_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let nobody = "127.0.0.1:1".parse().unwrap();
+    let unconnected_peer = "127.0.0.1:1".parse().unwrap();
 
     assert_eq!(
-        connection_user(listener.local_addr().unwrap(), nobody),
+        connection_user(listener.local_addr().unwrap(), unconnected_peer),
         None
     );
 }
