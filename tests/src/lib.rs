@@ -11,8 +11,8 @@
 //! - Nodes: `binary`, `node`, `cluster`, `lan`, `chart`, `ingress` and `registry`.
 //! - Apps and clients: `app`, `http`, `grpc`, `raw`, `tls`, `websocket`, `nacos` and `workflows`.
 //! - Workloads and checks: `events`, `retries`, `workflow_load`, `together`, `backups` and `docs`.
-//! - Processes, ports and time: `process`, `reaper`, `logs`, `ports`, `slots`, `wait` and
-//!   `time_limit`.
+//! - Processes, ports and time: `process`, `reaper`, `logs`, `ports`, `slots`, `wait`,
+//!   `time_limit` and `faketime`.
 
 #![allow(
     missing_docs,
@@ -28,6 +28,7 @@ pub mod cluster;
 pub mod docs;
 pub mod enrolment;
 pub mod events;
+pub mod faketime;
 pub mod grpc;
 pub mod http;
 pub mod ingress;

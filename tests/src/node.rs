@@ -16,7 +16,6 @@ use serde_json::Value;
 
 use self::setup::read_token;
 pub use self::setup::{InvokedAs, Setup, binding, component, document, set_home};
-use crate::binary;
 use crate::http::{Session, TestRequest, TestResponse, request};
 use crate::process::{Descriptors, Process, descriptors, threads};
 use crate::wait::{TIMEOUT, eventually};
@@ -139,7 +138,7 @@ impl Node {
     /// joined.
     pub fn client_command(&self, args: &[&str]) -> Command {
         let port = self.http().port().to_string();
-        let mut command = Command::new(binary::callboard());
+        let mut command = Command::new(self.setup.program());
         command
             .args(args)
             .env("DAPR_HTTP_PORT", &port)

@@ -33,6 +33,25 @@ pub async fn eventually<T>(
     }
 }
 
+/// As [`eventually`], for a probe that says why it has no value. The panic has its last reason.
+pub async fn eventually_ok<T>(
+    timeout: Duration,
+    description: &str,
+    mut probe: impl AsyncFnMut() -> Result<T, String>,
+) -> T {
+    let started = Instant::now();
+    loop {
+        match probe().await {
+            Ok(value) => return value,
+            Err(reason) => assert!(
+                started.elapsed() < timeout,
+                "not within {timeout:?}: {description}: {reason}"
+            ),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Polls `probe` for `duration`, and panics as soon as it returns anything but `expected`.
 pub async fn stays<T: PartialEq + Debug>(
     duration: Duration,

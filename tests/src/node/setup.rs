@@ -53,6 +53,8 @@ pub enum InvokedAs {
 pub struct Setup {
     pub(super) app_id: String,
     app: Option<SocketAddr>,
+    /// The program of the node and of its commands, if it is not the binary under test.
+    binary: Option<PathBuf>,
     invoked_as: InvokedAs,
     args: Vec<String>,
     app_command: Vec<String>,
@@ -86,6 +88,7 @@ impl Setup {
         Self {
             app_id: app_id.to_owned(),
             app: None,
+            binary: None,
             invoked_as: InvokedAs::Run,
             args: Vec::new(),
             app_command: Vec::new(),
@@ -136,6 +139,16 @@ impl Setup {
         self
     }
 
+    /// Runs the node and its commands with another build of `callboard`.
+    pub fn binary(mut self, path: &Path) -> Self {
+        self.binary = Some(path.to_owned());
+        self
+    }
+
+    pub(super) fn program(&self) -> PathBuf {
+        self.binary.clone().unwrap_or_else(binary::callboard)
+    }
+
     pub fn invoked_as(mut self, invoked_as: InvokedAs) -> Self {
         self.invoked_as = invoked_as;
         self
@@ -171,6 +184,12 @@ impl Setup {
     pub fn env(mut self, name: &str, value: impl Into<String>) -> Self {
         self.envs.push((name.to_owned(), value.into()));
         self
+    }
+
+    pub fn envs(self, variables: &[(&str, String)]) -> Self {
+        variables
+            .iter()
+            .fold(self, |setup, (name, value)| setup.env(name, value))
     }
 
     /// Prefixes the command line with a wrapper command, such as `nsenter` or `faketime` with
@@ -310,11 +329,11 @@ impl Setup {
     /// Returns a command that runs the binary, through the wrapper if there is one.
     fn base_command(&self) -> Command {
         let binary = match self.invoked_as {
-            InvokedAs::Run => binary::callboard(),
+            InvokedAs::Run => self.program(),
             InvokedAs::Daprd => {
                 let link = self.home.path().join("daprd");
                 if !link.exists() {
-                    symlink(binary::callboard(), &link).expect("link daprd");
+                    symlink(self.program(), &link).expect("link daprd");
                 }
                 link
             }

@@ -1,14 +1,14 @@
 //! The wall clock of a working node is changed. The monotonic clock, which measures the leases, is
 //! not.
 
-use std::fs;
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_tests::app::App;
 use callboard_tests::cluster::{Cluster, ids};
+use callboard_tests::faketime::{faked, library, set};
 use callboard_tests::lan::skip;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
@@ -20,33 +20,6 @@ use crate::scene::{Owners, Scene, report};
 
 /// How long the clock stays wrong.
 const WRONG: Duration = Duration::from_secs(5);
-
-/// Debian's `libfaketime`, in the library directory for the architecture of this machine.
-pub fn library() -> Option<PathBuf> {
-    let kinds = fs::read_dir("/usr/lib")
-        .ok()?
-        .filter_map(|entry| Some(entry.ok()?.path()));
-    kinds
-        .map(|kind| kind.join("faketime/libfaketimeMT.so.1"))
-        .find(|path| path.is_file())
-}
-
-pub fn faked(library: &Path, file: &Path, setup: Setup) -> Setup {
-    set(file, 0);
-    setup
-        .env("LD_PRELOAD", library.to_string_lossy())
-        .env("FAKETIME_TIMESTAMP_FILE", file.to_string_lossy())
-        .env("FAKETIME_NO_CACHE", "1")
-        .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
-        .env("DONT_FAKE_MONOTONIC", "1")
-}
-
-/// Replaces the whole file at once, because the node reads it all the time.
-pub fn set(file: &Path, seconds: i64) {
-    let next = file.with_extension("next");
-    fs::write(&next, format!("{seconds:+}")).expect("write a file");
-    fs::rename(next, file).expect("replace a file");
-}
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use callboard_tests::app::App;
 use callboard_tests::events::subscribed;
+use callboard_tests::faketime;
 use callboard_tests::lan::skip;
 use callboard_tests::node::{Node, Setup, document};
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
 use serde_json::{Value, json};
 
-use crate::clock;
 use crate::power::Shim;
 
 pub const EAT: &str = "/actors/Cat/felix/method/eat";
@@ -210,19 +210,19 @@ async fn an_event_that_reaches_its_actor_under_two_subscriptions_is_listed() {
 
 #[tokio::test]
 async fn an_absent_group_is_listed_and_an_event_that_is_older_than_marks_is_parked() {
-    let Some(library) = clock::library() else {
+    let Some(library) = faketime::library() else {
         return skip("libfaketime is missing: install the package faketime");
     };
     let app = App::hosting(&["Cat"]).await;
     let setup = with_settings(&app, &[]).resource("meals.yaml", &to_cats("zoo"));
     let time = setup.home().join("clock");
-    let mut node = clock::faked(&library, &time, setup).ready().await;
+    let mut node = faketime::faked(&library, &time, setup).ready().await;
     group_with(&node, ("meals", "zoo"), "subscribers", 1).await;
     node.remove_resource("meals.yaml");
     group_with(&node, ("meals", "zoo"), "subscribers", 0).await;
     publish(&node, "meals").await;
     node.kill();
-    clock::set(&time, 31 * 24 * 3_600);
+    faketime::set(&time, 31 * 24 * 3_600);
     node.restart_ready().await;
     eventually(TIMEOUT, "a problem", async || {
         node.find_problem("group-absent").await

@@ -5,16 +5,15 @@ use std::sync::Arc;
 
 use callboard_tests::app::{App, Reply};
 use callboard_tests::events::{keyed_bulk, subscribed};
+use callboard_tests::faketime;
 use callboard_tests::lan::skip;
 use callboard_tests::node::Setup;
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
 use serde_json::json;
 
-use crate::clock;
-
 #[tokio::test]
 async fn a_group_that_falls_behind_is_listed_until_it_catches_up() {
-    let Some(library) = clock::library() else {
+    let Some(library) = faketime::library() else {
         return skip("libfaketime is missing: install the package faketime");
     };
     let app = App::plain().await;
@@ -29,7 +28,7 @@ async fn a_group_that_falls_behind_is_listed_until_it_catches_up() {
     });
     let setup = subscribed(Setup::new("shop").app(&app), "orders", json!({}));
     let time = setup.home().join("clock");
-    let node = clock::faked(&library, &time, setup).ready().await;
+    let node = faketime::faked(&library, &time, setup).ready().await;
     keyed_bulk(
         node.http(),
         "orders",
@@ -41,7 +40,7 @@ async fn a_group_that_falls_behind_is_listed_until_it_catches_up() {
     let mut ahead = 0;
     eventually(TIMEOUT, "a problem", async || {
         ahead += 5;
-        clock::set(&time, ahead);
+        faketime::set(&time, ahead);
         node.find_problem("lag-growing").await
     })
     .await;

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use callboard_tests::cluster::Cluster;
+use callboard_tests::faketime::{faked, library, set};
 use callboard_tests::http::TestResponse;
 use callboard_tests::lan::skip;
 use callboard_tests::node::{Node, Setup};
@@ -11,7 +12,6 @@ use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use callboard_types::bucket::StateBucket;
 use serde_json::json;
 
-use crate::clock::{faked, library, set};
 use crate::dose::{ROUNDS, dose};
 use crate::register::KIND;
 use crate::scene::{Owners, report};
