@@ -18,7 +18,7 @@ SEEDS ?= 500
 DOSE ?= full
 
 .PHONY: help tools binaries build dist install test test-all test-crate test-one sim sdk sdk-all pictures conversations mutants \
-	docs pages rehearsal faults faults-small faults-full soak demo bench cost bench-limits fuzz fmt lint audit package test-image image chart check-version push-image publish ci
+	docs pages rehearsal upgrade-test pin faults faults-small faults-full soak demo bench cost bench-limits fuzz fmt lint audit package test-image image chart check-version push-image publish ci
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 18
@@ -57,6 +57,7 @@ else
 endif
 
 test-all: test ## these, and then every other test that needs only this repository
+	@.ci/packages faketime
 	@.ci/test --long
 
 test-crate: tools ## the unit tests of one crate: C=actors, C=ingress-core, C=node
@@ -107,6 +108,16 @@ conversations: binaries
 rehearsal: binaries ## an ordinary day of a shop in Python: a rollout, new workflow code, a backlog, restarts, growth with a split, and shrinking, under load
 	@.ci/packages python3-venv nodejs go java promtool
 	@env $$(.ci/sdk rehearsal::) $(PROGRESS) cargo test --locked -p callboard-tests --test sdk -- --ignored --nocapture rehearsal::whole
+
+upgrade-test: binaries ## from an earlier commit to this build and back, under load, and the finish: FROM=58c269eb
+	@.ci/packages faketime
+	@earlier=$$(.ci/build-commit "$(FROM)"); CALLBOARD_EARLIER_BIN=$$earlier \
+		$(PROGRESS) cargo test --locked -p callboard-tests --test upgrade -- --ignored --nocapture --test-threads=1 rolling::
+
+pin: binaries ## lets a commit write the data that every later build must open: FROM=v0.5.0
+	@.ci/packages faketime
+	@earlier=$$(.ci/build-commit "$(FROM)"); CALLBOARD_EARLIER_BIN=$$earlier CALLBOARD_PIN=$$(git rev-parse --short=8 "$(FROM)^{commit}") \
+		$(PROGRESS) cargo test --locked -p callboard-tests --test upgrade -- --ignored --nocapture pinned::
 
 mutants: tools ## takes out each rule that makes this safe: a test must go red (MUTANT=name tries one)
 	@.ci/mutants $(MUTANT)
