@@ -14,6 +14,22 @@ pub use replay::{Halt, Replay, Step, TaskId, Work};
 use serde_json::Value;
 pub use worker::{Sdk, WorkHandler, Worker};
 
+use crate::node::Node;
+use crate::wait::{TIMEOUT, eventually};
+
+/// Ends the only worker of a node, and waits until the node knows that.
+pub async fn disconnect(node: &Node, worker: Worker) {
+    drop(worker);
+    eventually(TIMEOUT, "the node has no worker", async || {
+        let metadata = node.metadata().await;
+        let workers = metadata["workflows"]["connectedWorkers"]
+            .as_u64()
+            .unwrap_or(0);
+        (workers == 0).then_some(())
+    })
+    .await;
+}
+
 /// Encodes a payload as JSON text. `Null` stands for no payload.
 pub fn encode(payload: &Value) -> Option<String> {
     (!payload.is_null()).then(|| payload.to_string())

@@ -19,7 +19,7 @@ pub struct AppNode {
     pub node: Node,
 }
 
-/// Starts the app with the id of `setup`, and adds its port and its files to `setup`.
+/// Starts one of the two apps, and adds its port and its files to `setup`.
 pub async fn start(app_id: &str, setup: Setup) -> (App, Setup) {
     // Both apps host `Ticket`.
     let (types, setup) = if app_id == ORDERS {

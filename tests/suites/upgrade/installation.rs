@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 use callboard_tests::app::App;
-use callboard_tests::enrolment::ENROLMENT_TOKEN;
+use callboard_tests::enrolment::{ENROLMENT_TOKEN, sidecar_token};
 use callboard_tests::http::{TestRequest, request};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::slots::Slot;
@@ -191,8 +191,7 @@ impl Installation {
         }
         notes.set("join token", &join_token);
 
-        let args = ["token", "--app", BILLING, "--namespace", "default"];
-        let enrolment_token = launcher.run(&storage[0], &args).await;
+        let enrolment_token = sidecar_token(&storage[0], "default", BILLING).await;
         notes.set("enrolment token", &enrolment_token);
 
         for app in [ORDERS, BILLING] {

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use callboard_tests::binary;
-use callboard_tests::enrolment::ENROLMENT_TOKEN;
+use callboard_tests::enrolment::{ENROLMENT_TOKEN, sidecar_token};
 use callboard_tests::node::Node;
 use callboard_tests::wait::{TIMEOUT, eventually};
 
@@ -68,8 +68,7 @@ impl Rollout {
         let mut notes = Notes::default();
         let site = Installation::create_cluster(Launcher::new(binary).await, &mut notes).await;
 
-        let args = ["token", "--app", load::APP, "--namespace", "default"];
-        let enrolment_token = site.run(&args).await;
+        let enrolment_token = sidecar_token(site.admin(), "default", load::APP).await;
         let load = vec![
             LoadedInstance::start(&site, JOIN_TOKEN, notes.get("join token")).await,
             LoadedInstance::start(&site, ENROLMENT_TOKEN, &enrolment_token).await,

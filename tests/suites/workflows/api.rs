@@ -11,11 +11,11 @@ use callboard_tests::grpc::runtime::{
 use callboard_tests::grpc::{client, reason};
 use callboard_tests::node::Setup;
 use callboard_tests::wait::{TIMEOUT, eventually};
-use callboard_tests::workflows::{Program, TaskHub};
+use callboard_tests::workflows::{Program, TaskHub, disconnect};
 use serde_json::{Value, json};
 use tonic::Code;
 
-use crate::stage::{API, HubStage, dedicated_node, disconnect, expect_refusal, stage};
+use crate::stage::{API, HubStage, dedicated_node, expect_refusal, stage};
 use crate::streams::ManualWorker;
 
 #[tokio::test]

@@ -5,10 +5,10 @@ use std::time::{Duration, SystemTime};
 use callboard_proto::taskhub::OrchestrationStatus;
 use callboard_tests::node::Setup;
 use callboard_tests::wait::{TIMEOUT, eventually};
-use callboard_tests::workflows::{Program, TaskHub};
+use callboard_tests::workflows::{Program, TaskHub, disconnect};
 use serde_json::{Value, json};
 
-use crate::stage::{HOUR, dedicated_node, disconnect, expect_purged, to_system_time};
+use crate::stage::{HOUR, dedicated_node, expect_purged, to_system_time};
 use crate::streams::ManualWorker;
 
 #[tokio::test]

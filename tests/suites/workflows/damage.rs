@@ -5,13 +5,13 @@ use callboard_proto::taskhub::OrchestrationStatus;
 use callboard_storage::{OpenOptions, StateBatch, StateDb, StateTable, keyspace};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, eventually};
-use callboard_tests::workflows::{Program, TaskHub};
+use callboard_tests::workflows::{Program, TaskHub, disconnect};
 use callboard_types::ActorKey;
 use serde_json::{Value, json};
 use tonic::Code;
 
 use crate::search::{OF_SHOP, found, printed};
-use crate::stage::{HOUR, dedicated_node, disconnect, expect_refusal, wait_outboxes_empty};
+use crate::stage::{HOUR, dedicated_node, expect_refusal, wait_outboxes_empty};
 
 const FIRST_HISTORY_ROW: &str = "history-000000000000";
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 use callboard_proto::taskhub::OrchestrationStatus;
 use callboard_tests::node::Setup;
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
-use callboard_tests::workflows::{Program, TaskHub};
+use callboard_tests::workflows::{Program, TaskHub, disconnect};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use crate::operators::command;
-use crate::stage::{dedicated_node, disconnect, events_of};
+use crate::stage::{dedicated_node, events_of};
 
 /// The new code has the activity `sms` and the workflow `refund`, which also waits for `go`.
 fn new_code() -> Program {

@@ -6,12 +6,12 @@ use callboard_proto::taskhub::{OrchestrationStatus, RaiseEventRequest, StalledRe
 use callboard_tests::node::Setup;
 use callboard_tests::process::{peak_memory, reset_peak_memory};
 use callboard_tests::wait::{Gate, TIMEOUT, busy, eventually, stays};
-use callboard_tests::workflows::{Program, Sdk, TaskHub, Work};
+use callboard_tests::workflows::{Program, Sdk, TaskHub, Work, disconnect};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tonic::Code;
 
-use crate::stage::{dedicated_node, disconnect, events_of, expect_refusal};
+use crate::stage::{dedicated_node, events_of, expect_refusal};
 use crate::streams::ManualWorker;
 
 fn text(kibibytes: u64) -> Value {

@@ -79,19 +79,6 @@ pub async fn dedicated_node(setup: Setup) -> (Node, TaskHub) {
     (node, hub)
 }
 
-/// Ends the only worker of a node, and waits until the node knows that.
-pub async fn disconnect(node: &Node, worker: Worker) {
-    drop(worker);
-    eventually(TIMEOUT, "the node has no worker", async || {
-        let metadata = node.metadata().await;
-        let workers = metadata["workflows"]["connectedWorkers"]
-            .as_u64()
-            .unwrap_or(0);
-        (workers == 0).then_some(())
-    })
-    .await;
-}
-
 /// Waits until the [`outline`] of a history contains `expected`.
 pub async fn wait_history(hub: &TaskHub, id: &str, expected: &str) {
     let description = format!("the history of {id} has {expected}");

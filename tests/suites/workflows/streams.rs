@@ -10,11 +10,11 @@ use callboard_proto::taskhub::{
 use callboard_tests::node::Setup;
 use callboard_tests::slots::Slot;
 use callboard_tests::wait::{Gate, TIMEOUT, stays};
-use callboard_tests::workflows::{Program, Sdk, TaskHub, outline};
+use callboard_tests::workflows::{Program, Sdk, TaskHub, disconnect, outline};
 use serde_json::{Value, json};
 use tonic::Streaming;
 
-use crate::stage::{dedicated_node, disconnect, events_of, stage};
+use crate::stage::{dedicated_node, events_of, stage};
 
 /// A worker whose steps the test takes one by one. It runs [`Program::samples`].
 pub struct ManualWorker {

@@ -8,12 +8,10 @@ use callboard_proto::taskhub::{
 };
 use callboard_tests::node::Setup;
 use callboard_tests::wait::{TIMEOUT, eventually, stays};
-use callboard_tests::workflows::Program;
+use callboard_tests::workflows::{Program, disconnect};
 use serde_json::{Value, json};
 
-use crate::stage::{
-    dedicated_node, disconnect, events_of, expect_refusal, stage_with, stored_rows,
-};
+use crate::stage::{dedicated_node, events_of, expect_refusal, stage_with, stored_rows};
 
 /// Each version returns its name after the event `go`.
 fn versioned(versions: &[&'static str]) -> Program {

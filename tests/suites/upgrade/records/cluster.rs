@@ -3,7 +3,7 @@
 use std::fs;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use callboard_tests::enrolment::ENROLMENT_TOKEN;
+use callboard_tests::enrolment::{ENROLMENT_TOKEN, sidecar_token};
 use callboard_tests::http::request;
 use callboard_tests::wait::TIMEOUT;
 use futures_util::future::join_all;
@@ -94,8 +94,7 @@ pub async fn write(site: &Installation, notes: &mut Notes) {
     notes.set("gateway key", gateway_key(site));
 
     for (name, app) in [("unused token", "till"), ("revoked token", "thief")] {
-        let args = ["token", "--app", app, "--namespace", "default"];
-        notes.set(name, site.run(&args).await);
+        notes.set(name, sidecar_token(site.admin(), "default", app).await);
     }
     site.run(&["revoke", "--app", "thief", "--namespace", "default"])
         .await;

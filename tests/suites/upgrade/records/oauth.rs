@@ -1,9 +1,9 @@
 //! OAuth tokens and codes of the ingress, and each way in which one stops being valid.
 
 use callboard_tests::http::{TestResponse, request};
-use serde_json::Value;
 
 use super::ingress::{ANONYMOUS, call, deploy};
+use super::registry::text;
 use crate::installation::Installation;
 use crate::notes::Notes;
 
@@ -102,8 +102,4 @@ async fn post(site: &Installation, notes: &Notes, proxy: &str, form: &str) -> Te
         .body(format!("{form}&client_id={key}&client_secret={secret}"))
         .send()
         .await
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().expect("a string")
 }

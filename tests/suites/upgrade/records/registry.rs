@@ -221,6 +221,6 @@ async fn nacos(site: &Installation, method: &str, path: &str) -> TestRequest {
     request(site.registry(), method, &path)
 }
 
-fn text(value: &Value) -> &str {
+pub fn text(value: &Value) -> &str {
     value.as_str().expect("a string")
 }

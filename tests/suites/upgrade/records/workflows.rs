@@ -6,9 +6,9 @@ use std::time::Duration;
 use callboard_proto::taskhub::OrchestrationStatus::{Stalled, Suspended, Terminated};
 use callboard_proto::taskhub::workflow_action::WorkflowActionType as Action;
 use callboard_proto::taskhub::{CreateChildWorkflowAction, HistoryPropagationScope};
-use callboard_tests::node::Node;
+
 use callboard_tests::wait::{TIMEOUT, eventually};
-use callboard_tests::workflows::{Program, Sdk, TaskHub, Worker};
+use callboard_tests::workflows::{Program, Sdk, TaskHub, disconnect};
 use serde_json::{Value, json};
 
 use super::Kept;
@@ -123,16 +123,6 @@ async fn write_with_javascript(site: &Installation) {
         .expect("a start");
     worker.wait_activities("months", 3).await;
     disconnect(&site.billing.node, worker).await;
-}
-
-async fn disconnect(node: &Node, worker: Worker) {
-    drop(worker);
-    eventually(TIMEOUT, "the node has no worker", async || {
-        let metadata = node.metadata().await;
-        let workers = metadata["workflows"]["connectedWorkers"].as_u64();
-        (workers.unwrap_or(0) == 0).then_some(())
-    })
-    .await;
 }
 
 pub async fn check(site: &Installation) {
