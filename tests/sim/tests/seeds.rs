@@ -100,6 +100,12 @@ fn a_node_that_stops_during_a_split_hands_over_the_child() {
     expect_no_failure([36, 124, 212, 300].into_iter().map(|run| LONG_TURNS + run));
 }
 
+/// In this seed, the dial over IPv6 that follows a refusal lasts until the app has restarted.
+#[test]
+fn an_old_refusal_does_not_end_the_actors_of_a_restarted_app() {
+    expect_no_failure([258].into_iter());
+}
+
 #[test]
 fn gateways_serve_while_their_home_nodes_fail() {
     let first = number("CALLBOARD_SIM_FROM").unwrap_or(1);

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use callboard_base::clock;
 use callboard_base::sockets::TcpStream;
 use socket2::TcpKeepalive;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -30,6 +31,8 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 
 /// The default address of apps.
 const LOOPBACK: &str = "127.0.0.1";
+/// A refusal proves that an app has ended. After this time, its next process may already be at work.
+const MAX_REFUSAL_AGE: Duration = Duration::from_millis(100);
 
 /// The address of a server, and how to connect to it.
 #[derive(Clone)]
@@ -145,9 +148,14 @@ impl ServerAddress {
                     if refused.kind() == io::ErrorKind::ConnectionRefused
                         && self.host == LOOPBACK =>
                 {
-                    connect_checked(&[(Ipv6Addr::LOCALHOST, self.port).into()])
-                        .await
-                        .map_err(|_| refused)
+                    let refused_at = clock::monotonic();
+                    let over_ipv6 =
+                        connect_checked(&[(Ipv6Addr::LOCALHOST, self.port).into()]).await;
+                    if clock::monotonic().saturating_since(refused_at) <= MAX_REFUSAL_AGE {
+                        over_ipv6.map_err(|_| refused)
+                    } else {
+                        over_ipv6.map_err(|_| io::ErrorKind::TimedOut.into())
+                    }
                 }
                 connected => connected,
             }
