@@ -18,7 +18,8 @@ pub fn workflow_answer(data: &[u8]) {
     if let Some(key) = ResponseKey::from_head(WorkKind::Activity, data)
         && let Some(id) = WorkId::from_token(key.clone(), &key.instance)
     {
-        assert_eq!(WorkId::from_token(key, &id.token(NodeId(1), 0)), Some(id));
+        let token = id.token(&key, NodeId(1), 0);
+        assert_eq!(WorkId::from_token(key, &token), Some(id));
     }
     let key = InstanceKey::new("default", "shop", "a");
     let now = Timestamp::from_secs(1);

@@ -4,6 +4,7 @@
 //! has the stamp of the turn that scheduled it, and a result has its own. So a history shows which
 //! of several responses was committed.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
@@ -34,11 +35,13 @@ pub struct WorkflowLedger {
 struct ObservedExecution {
     /// The longest history that a node has reported as committed.
     history: Vec<HistoryEvent>,
-    activities: BTreeMap<i32, ObservedActivity>,
+    /// By their input, which has the stamp of the turn that scheduled them. Workers may see other
+    /// task ids than the history has.
+    activities: BTreeMap<Option<String>, ObservedActivity>,
 }
 
+#[derive(Default)]
 struct ObservedActivity {
-    input: Option<String>,
     /// A stamp from the moment at which a result was first acknowledged.
     acknowledged_stamp: Option<u64>,
 }
@@ -97,32 +100,18 @@ impl WorkflowLedger {
         Ok(())
     }
 
-    /// Records a run of an activity, and checks that all its runs were scheduled by the same turn.
-    pub fn record_activity(&mut self, task: &ActivityRequest) -> Result<()> {
-        let activities = self.execution_activities(task);
-        if let Some(ObservedActivity { input, .. }) = activities.get(&task.task_id) {
-            ensure!(
-                *input == task.input,
-                "an activity has run without a commit: {input:?}, and then {task:?}"
-            );
-            self.repeated_runs += 1;
-        } else {
-            activities.insert(
-                task.task_id,
-                ObservedActivity {
-                    input: task.input.clone(),
-                    acknowledged_stamp: None,
-                },
-            );
+    pub fn record_activity(&mut self, task: &ActivityRequest) {
+        match self.execution_activities(task).entry(task.input.clone()) {
+            Entry::Occupied(_) => self.repeated_runs += 1,
+            Entry::Vacant(entry) => drop(entry.insert(ObservedActivity::default())),
         }
-        Ok(())
     }
 
     pub fn record_result_ack(&mut self, task: &ActivityRequest) {
         let stamp = self.next_stamp();
         let activity = self
             .execution_activities(task)
-            .get_mut(&task.task_id)
+            .get_mut(&task.input)
             .expect("the activity has run");
         activity.acknowledged_stamp.get_or_insert(stamp);
     }
@@ -169,10 +158,10 @@ impl WorkflowLedger {
     pub fn check_activities(&self) -> Result<usize> {
         for ((id, _), execution) in &self.executions {
             let history = &execution.history;
-            for (task, activity) in &execution.activities {
-                activity
-                    .check(*task, history)
-                    .with_context(|| format!("activity {task} of {id} ({})", outline(history)))?;
+            for (input, activity) in &execution.activities {
+                activity.check(input, history).with_context(|| {
+                    format!("activity {input:?} of {id} ({})", outline(history))
+                })?;
             }
         }
 
@@ -187,7 +176,7 @@ impl WorkflowLedger {
     fn execution_activities(
         &mut self,
         task: &ActivityRequest,
-    ) -> &mut BTreeMap<i32, ObservedActivity> {
+    ) -> &mut BTreeMap<Option<String>, ObservedActivity> {
         let instance = task
             .workflow_instance
             .as_ref()
@@ -211,14 +200,14 @@ impl ObservedActivity {
     /// Checks the activity's input and result against the committed history.
     ///
     /// The result may be missing: termination drops it, and continue-as-new replaces the history.
-    fn check(&self, task_id: i32, history: &[HistoryEvent]) -> Result<()> {
-        let mut inputs = Vec::new();
+    fn check(&self, input: &Option<String>, history: &[HistoryEvent]) -> Result<()> {
+        let scheduling = history.iter().find(|event| {
+            matches!(&event.event_type, Some(EventType::TaskScheduled(task)) if task.input == *input)
+        });
+        let task_id = scheduling.context("it has run without a commit")?.event_id;
         let mut stamps = Vec::new();
         for event in history {
             match &event.event_type {
-                Some(EventType::TaskScheduled(scheduled)) if event.event_id == task_id => {
-                    inputs.push(&scheduled.input)
-                }
                 Some(EventType::TaskCompleted(completed))
                     if completed.task_scheduled_id == task_id =>
                 {
@@ -236,11 +225,6 @@ impl ObservedActivity {
             }
         }
 
-        ensure!(
-            inputs == [&self.input],
-            "it has run with {:?}, but {inputs:?} is committed",
-            self.input
-        );
         ensure!(stamps.len() <= 1, "it has the results {stamps:?}");
 
         let is_lost = match (stamps.first(), self.acknowledged_stamp) {

@@ -138,9 +138,50 @@ async fn a_result_from_before_a_reconnect_counts_by_its_token() {
 
     // The activity has been sent again when its first result arrives.
     let mut after = ManualWorker::connect(&hub).await;
-    assert_eq!(after.next_result().await.task_id, 0);
+    let task = first.task_id;
+    assert_eq!(after.next_result().await.task_id, task);
     hub.raw().complete_activity_task(first).await.unwrap();
-    assert_eq!(after.next_result().await.task_id, 1);
+    assert_eq!(after.next_result().await.task_id, next_task(task));
+}
+
+/// The id of an execution's second task. The worker knows both ids with the same bits flipped.
+fn next_task(first: i32) -> i32 {
+    first ^ 1
+}
+
+/// The instance is started again while the activity of its first execution still runs.
+#[tokio::test]
+async fn a_result_without_a_token_that_outlives_its_node_is_not_taken_for_a_later_execution() {
+    let (mut node, hub) = dedicated_node(Setup::default()).await;
+    let mut before = ManualWorker::connect(&hub).await;
+    before.returns_tokens = false;
+    hub.schedule("chain", "bill", json!(1)).await.unwrap();
+    let month_1 = ActivityResponse {
+        result: Some("100".into()),
+        ..before.next_result().await
+    };
+    node.restart_ready().await;
+
+    let hub = TaskHub::for_node(&node);
+    let mut after = ManualWorker::connect(&hub).await;
+    after.returns_tokens = false;
+    let mut outputs = Vec::new();
+    for month in [1, 2] {
+        if month == 2 {
+            hub.schedule("chain", "bill", json!(1)).await.unwrap();
+        }
+        let result = after.next_result().await;
+        if month == 2 {
+            hub.raw()
+                .complete_activity_task(month_1.clone())
+                .await
+                .unwrap();
+        }
+        hub.raw().complete_activity_task(result).await.unwrap();
+        assert!(after.step().await.is_none());
+        outputs.push(hub.output("bill").await);
+    }
+    assert_eq!(outputs[0], outputs[1]);
 }
 
 /// With a limit of one, each activity needs the slot that the result of the previous one has freed
@@ -162,7 +203,7 @@ async fn responses_that_arrive_at_another_node_of_the_app_count_with_and_without
         // The instance is terminated before its last result, so the worker has no turn left.
         for task in 0..3 {
             let result = manual.next_result().await;
-            assert_eq!((&*result.instance_id, result.task_id), (id, task));
+            assert_eq!(result.instance_id, id);
             if task == 2 {
                 hub.terminate(id).await.unwrap();
             }
@@ -184,16 +225,16 @@ async fn a_result_without_a_token_follows_a_worker_that_has_reconnected_to_anoth
     let mut before = ManualWorker::connect(&former).await;
     before.returns_tokens = false;
     former.schedule("chain", "one", json!(2)).await.unwrap();
-    assert_eq!(before.next_result().await.task_id, 0);
+    let task = before.next_result().await.task_id;
     drop(before);
 
     let mut after = ManualWorker::connect(&current).await;
     after.returns_tokens = false;
     let result = after.next_result().await;
-    assert_eq!(result.task_id, 0);
+    assert_eq!(result.task_id, task);
 
     former.raw().complete_activity_task(result).await.unwrap();
-    assert_eq!(after.next_result().await.task_id, 1);
+    assert_eq!(after.next_result().await.task_id, next_task(task));
 }
 
 #[tokio::test]

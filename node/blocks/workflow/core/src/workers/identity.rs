@@ -13,9 +13,12 @@ use callboard_types::{NodeId, Timestamp};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::window::WindowPolicy;
+
+/// Ends the nonce of a completion token whose item has a masked key.
+const MASKED: &str = "m";
 
 /// The two kinds of work items. Each has its own limits, so activities never hold up turns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -57,7 +60,7 @@ impl WorkKind {
 }
 
 /// The part of an item's id that a response without a token carries. Items of two apps or two
-/// executions may share it.
+/// executions may share it, unless it is [masked](WorkId::masked_key).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ResponseKey {
     /// The id of the activity's task. `None` for a turn.
@@ -140,23 +143,41 @@ impl WorkId {
         }
     }
 
-    /// The completion token of one dispatch. It names the node that has the stream, and describes
-    /// the task, so that any node can take the response, also after a restart.
-    pub fn token(&self, issuer: NodeId, nonce: u64) -> String {
+    /// The key for a worker that may return no token: its task id also depends on the app and the
+    /// execution, so that a late result fits no later task. Masking a key again restores it.
+    pub fn masked_key(&self) -> ResponseKey {
+        let hash = xxh3_64_with_seed(self.execution.as_bytes(), xxh3_64(self.app.as_bytes()));
+        let mask = hash as i32 & i32::MAX;
+        ResponseKey {
+            task: self.key.task.map(|task| task ^ mask),
+            instance: self.key.instance.clone(),
+        }
+    }
+
+    /// The completion token of one dispatch, whose worker knows the item by `key`. It names the node
+    /// that has the stream, and describes the task, so that any node can take the response, also
+    /// after a restart.
+    pub fn token(&self, key: &ResponseKey, issuer: NodeId, nonce: u64) -> String {
         let Self { app, execution, .. } = self;
-        format!("{:x}-{nonce:x}:{}:{app}{execution}", issuer.0, app.len())
+        let masked = if *key == self.key { "" } else { MASKED };
+        let length = app.len();
+        format!("{:x}-{nonce:x}{masked}:{length}:{app}{execution}", issuer.0)
     }
 
     /// Parses a [`token`](Self::token).
     pub fn from_token(key: ResponseKey, token: &str) -> Option<Self> {
-        let (_dispatch, rest) = token.split_once(':')?;
+        let (dispatch, rest) = token.split_once(':')?;
         let (length, names) = rest.split_once(':')?;
         let (app, execution) = names.split_at_checked(length.parse().ok()?)?;
-        Some(Self {
+        let mut id = Self {
             key,
             app: app.to_owned(),
             execution: execution.to_owned(),
-        })
+        };
+        if dispatch.ends_with(MASKED) {
+            id.key = id.masked_key();
+        }
+        Some(id)
     }
 }
 
@@ -231,6 +252,16 @@ impl WorkerTraits {
             client,
             is_javascript: is_javascript(user_agent),
             window: WindowPolicy::for_user_agent(user_agent),
+        }
+    }
+
+    /// The key by which the worker knows an item. It depends only on what the worker has announced,
+    /// so that each run of an activity has the same task id.
+    pub(super) fn key_for(&self, id: &WorkId) -> ResponseKey {
+        if self.keeps_histories || self.takes_pings {
+            id.key.clone()
+        } else {
+            id.masked_key()
         }
     }
 

@@ -1,7 +1,7 @@
 //! The items (workflow turns and activities) that are in flight at the workers of one node.
 //!
-//! Some SDKs return no completion token. Their responses name only a [`ResponseKey`], so the
-//! connection of such a worker never has two different items with one key. An item that is given
+//! Some SDKs return no completion token. Their responses name only a [`ResponseKey`]. That of an
+//! activity is masked, and the connection never has two different turns with one key. An item given
 //! up, after a timeout or with its stream, may still get a response. It therefore stays here for a
 //! while as *abandoned*, and absorbs that late response.
 
@@ -185,6 +185,12 @@ impl<T> WorkTable<T> {
         }
     }
 
+    /// The key by which the worker of a stream knows an item.
+    pub fn key_for(&self, stream: u64, id: &WorkId) -> ResponseKey {
+        let load = self.streams.get(&stream);
+        load.map_or_else(|| id.key.clone(), |load| load.traits.key_for(id))
+    }
+
     /// Records that a stream from [`choose`](Self::choose) has got the item.
     pub fn hand_out(
         &mut self,
@@ -218,7 +224,7 @@ impl<T> WorkTable<T> {
         } else {
             Instant::MAX
         };
-        let items = self.items.entry(id.key.clone()).or_default();
+        let items = self.items.entry(load.traits.key_for(&id)).or_default();
         items.push(DispatchedItem {
             id,
             token,

@@ -43,7 +43,7 @@ fn work(app: &str, execution: &str, task: Option<i32>) -> WorkId {
 }
 
 fn token(id: &WorkId, nonce: u64) -> String {
-    id.token(NodeId(7), nonce)
+    id.token(&id.masked_key(), NodeId(7), nonce)
 }
 
 fn demand(id: &WorkId) -> WorkDemand {
@@ -70,40 +70,54 @@ fn give(table: &mut WorkTable<()>, id: &WorkId) -> Option<u64> {
 }
 
 #[test]
-fn a_connection_without_tokens_never_has_two_tasks_that_its_answers_would_confuse() {
-    let first = work("shop", "a", Some(0));
+fn a_result_without_a_token_fits_no_task_of_another_execution_or_app() {
+    let month_1 = work("shop", "a", Some(0));
     for other in [work("bank", "a", Some(0)), work("shop", "b", Some(0))] {
+        // The node has restarted, so it knows nothing of the first task.
+        let mut table = table("", &[1]);
+        assert_eq!(give(&mut table, &other), Some(1));
+        let mut respond =
+            |id: &WorkId| table.match_response(id.masked_key(), "", client(1), second(0));
+        assert_eq!(respond(&month_1), Ignored);
+        assert_eq!(respond(&other), Open(other.clone(), 1, ()));
+    }
+}
+
+#[test]
+fn a_connection_without_tokens_never_has_two_turns_that_its_answers_would_confuse() {
+    let first = work("shop", "a", None);
+    for other in [work("bank", "a", None), work("shop", "b", None)] {
         let mut table = table("", &[1, 1, 2]);
         assert_eq!(give(&mut table, &first), Some(1));
         assert_eq!(give(&mut table, &other), Some(3));
-        assert_eq!(give(&mut table, &work("shop", "c", Some(0))), None);
+        assert_eq!(give(&mut table, &work("shop", "c", None)), None);
         assert_eq!(
-            table.match_response(first.key.clone(), "", client(2), second(0)),
+            table.match_response(first.masked_key(), "", client(2), second(0)),
             Open(other, 3, ())
         );
         assert_eq!(
-            table.match_response(first.key.clone(), "", client(7), second(0)),
+            table.match_response(first.masked_key(), "", client(7), second(0)),
             Open(first.clone(), 1, ())
         );
         assert_eq!(
-            table.match_response(first.key.clone(), "", client(1), second(0)),
+            table.match_response(first.masked_key(), "", client(1), second(0)),
             Ignored
         );
     }
 }
 
 #[test]
-fn a_worker_that_has_returned_a_token_gets_such_tasks_side_by_side() {
+fn a_worker_that_has_returned_a_token_gets_such_turns_side_by_side() {
     let mut table = table("", &[1]);
-    let [proof, first, other] = ["a", "b", "c"].map(|execution| work("shop", execution, Some(0)));
+    let [proof, first, other] = ["a", "b", "c"].map(|events| work("shop", events, None));
     give(&mut table, &proof);
-    table.match_response(proof.key.clone(), &token(&proof, 1), client(1), second(0));
+    table.match_response(proof.masked_key(), &token(&proof, 1), client(1), second(0));
     assert_eq!(
         [give(&mut table, &first), give(&mut table, &other)],
         [Some(1); 2]
     );
     assert_eq!(
-        table.match_response(other.key.clone(), &token(&other, 1), client(1), second(0)),
+        table.match_response(other.masked_key(), &token(&other, 1), client(1), second(0)),
         Open(other, 1, ())
     );
 }
@@ -123,12 +137,12 @@ fn the_late_answer_to_a_turn_is_not_taken_for_the_next_turn() {
     assert!(table.is_idle());
     assert_eq!(give(&mut table, &slow), Some(1));
     assert_eq!(
-        table.match_response(slow.key.clone(), "", client(1), second(0)),
+        table.match_response(slow.masked_key(), "", client(1), second(0)),
         Open(slow.clone(), 1, ())
     );
     assert_eq!(give(&mut table, &next), None);
     assert_eq!(
-        table.match_response(slow.key.clone(), "", client(1), second(0)),
+        table.match_response(slow.masked_key(), "", client(1), second(0)),
         Late(slow)
     );
     assert_eq!(give(&mut table, &next), Some(1));
@@ -150,7 +164,7 @@ fn the_token_of_an_earlier_dispatch_counts_and_leaves_the_current_one_open() {
     let mut table = table("", &[1, 2]);
     let id = work("sh:op", "a:b", Some(3));
     assert_eq!(
-        table.match_response(id.key.clone(), &token(&id, 9), None, second(0)),
+        table.match_response(id.masked_key(), &token(&id, 9), None, second(0)),
         Late(id.clone())
     );
     give(&mut table, &id);
@@ -162,7 +176,7 @@ fn the_token_of_an_earlier_dispatch_counts_and_leaves_the_current_one_open() {
         ("nonsense".to_owned(), Ignored),
     ] {
         assert_eq!(
-            table.match_response(id.key.clone(), &token, client(2), second(0)),
+            table.match_response(id.masked_key(), &token, client(2), second(0)),
             expected
         );
     }
@@ -171,7 +185,7 @@ fn the_token_of_an_earlier_dispatch_counts_and_leaves_the_current_one_open() {
         "an activity has no timeout"
     );
     assert_eq!(
-        table.match_response(id.key.clone(), &token(&id, 2), client(2), second(0)),
+        table.match_response(id.masked_key(), &token(&id, 2), client(2), second(0)),
         Open(id, 2, ())
     );
 }
@@ -198,13 +212,17 @@ fn activities_leave_room_for_turns_and_never_overflow_the_queue_of_javascript() 
 fn a_failure_without_an_instance_is_matched_only_if_there_is_no_doubt() {
     let mut table = table("", &[1]);
     let mut id = work("shop", "a", Some(1));
+    let task = id.masked_key().task.unwrap();
     give(&mut table, &id);
     give(&mut table, &work("shop", "a", Some(2)));
-    assert_eq!(table.only_instance(1, client(1)).as_deref(), Some("order"));
-    assert_eq!(table.only_instance(1, client(2)), None);
+    assert_eq!(
+        table.only_instance(task, client(1)).as_deref(),
+        Some("order")
+    );
+    assert_eq!(table.only_instance(task, client(2)), None);
     id.key.instance = "other".into();
     give(&mut table, &id);
-    assert_eq!(table.only_instance(1, client(1)), None);
+    assert_eq!(table.only_instance(task, client(1)), None);
 }
 
 /// Tries to begin the activity with this id and this many losses. Returns whether it has begun.
@@ -221,7 +239,7 @@ fn begins(table: &mut WorkTable<()>, task: i32, losses: u32, seconds: u64) -> bo
 }
 
 fn finish(table: &mut WorkTable<()>, task: i32, seconds: u64) {
-    let key = work("shop", "a", Some(task)).key;
+    let key = work("shop", "a", Some(task)).masked_key();
     table.match_response(key, "", client(1), second(seconds));
 }
 

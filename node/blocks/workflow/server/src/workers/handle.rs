@@ -372,7 +372,9 @@ impl Workers {
         }
     }
 
-    fn activity_result(&self, id: WorkId, response: ActivityResponse) -> ActivityResult {
+    fn activity_result(&self, id: WorkId, mut response: ActivityResponse) -> ActivityResult {
+        // The worker may know the task by a masked id.
+        response.task_id = id.key.task.unwrap_or(response.task_id);
         let config = &self.intake.context.config;
         let key = InstanceKey::new(&*config.namespace, id.app, id.key.instance);
         ActivityResult {

@@ -367,9 +367,13 @@ impl WorkerStreams {
         state: &mut WorkerStreamsState,
         stream: u64,
         demand: WorkDemand,
-        (request, work): (Request, OpenWork),
+        (mut request, work): (Request, OpenWork),
     ) {
-        let token = demand.id.token(self.context.node, rand::random());
+        let key = state.table.key_for(stream, &demand.id);
+        if let (Request::ActivityRequest(activity), Some(task)) = (&mut request, key.task) {
+            activity.task_id = task;
+        }
+        let token = demand.id.token(&key, self.context.node, rand::random());
         let item = WorkItem {
             request: Some(request),
             completion_token: token.clone(),

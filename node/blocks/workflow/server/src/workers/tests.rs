@@ -309,6 +309,7 @@ async fn an_activity_runs_until_its_result_is_stored_and_the_owners_learn_if_tha
             .claims
             .find(&WorkId::for_activity("shop", &request))
     };
+    let masked = WorkId::for_activity("shop", &request).masked_key();
     for (stored, losses) in [(Ok(()), 0), (Err(()), 1)] {
         next_item(
             workers.run_activity(
@@ -328,6 +329,7 @@ async fn an_activity_runs_until_its_result_is_stored_and_the_owners_learn_if_tha
         };
         let response = ActivityResponse {
             instance_id: "order".into(),
+            task_id: masked.task.unwrap(),
             ..Default::default()
         };
         assert_eq!(
