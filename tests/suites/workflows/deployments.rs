@@ -79,6 +79,21 @@ async fn after_a_rollback_unknown_names_stall_take_events_and_wait_for_the_next_
     );
 }
 
+#[tokio::test]
+async fn an_instance_that_is_under_way_waits_for_its_code_without_a_time_limit() {
+    let (node, hub) = dedicated_node(Setup::default()).await;
+    let new = hub.worker(&new_code()).await;
+    hub.start("refund", "begun", Value::Null).await.unwrap();
+    hub.wait_status("begun", OrchestrationStatus::Running).await;
+    disconnect(&node, new).await;
+
+    let _old = hub.worker(&Program::samples()).await;
+    hub.raise("begun", "go", json!(1)).await.unwrap();
+    hub.start("refund", "new", Value::Null).await.unwrap();
+    assert!(wait_stall(&hub, "begun").await.contains("or terminate"));
+    assert!(wait_stall(&hub, "new").await.contains("it fails unless"));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_activity_that_kills_its_workers_is_isolated_and_stalls_only_its_own_instance() {
     let (kill, mut killed) = mpsc::unbounded_channel();

@@ -181,6 +181,11 @@ impl Execution {
         !self.history.events().is_empty()
     }
 
+    /// Whether a worker has run this execution, or the one that it continues.
+    pub fn has_run(&self) -> bool {
+        self.has_history() || self.meta.is_continued
+    }
+
     /// Whether a worker has something to replay.
     pub fn needs_turn(&self) -> bool {
         !is_terminal(self.status())

@@ -113,6 +113,9 @@ pub struct InstanceMeta {
     /// Whether a rerun has created the instance.
     #[prost(bool, tag = "22")]
     pub is_copy: bool,
+    /// Whether a continue-as-new has begun the execution.
+    #[prost(bool, tag = "23")]
+    pub is_continued: bool,
 }
 
 impl InstanceMeta {

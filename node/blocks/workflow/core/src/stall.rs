@@ -14,6 +14,9 @@ use crate::workers::MAX_LOSSES;
 /// The time after which an activity that has crashed its workers gets another attempt.
 const CRASH_RETRY_DELAY: Duration = Duration::from_secs(3_600);
 
+/// For this time after a change of an app's workers, a deployment may still be in progress.
+const DEPLOYMENT_GRACE: Duration = Duration::from_secs(300);
+
 /// The kinds of a [`Stall`]. The first three are those of Dapr.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
 pub enum StallKind {
@@ -81,16 +84,26 @@ impl StallKind {
 
 impl Stall {
     /// Creates the stall for a workflow or an activity that no worker knows. `what` is one of these
-    /// two words. At `grace_end`, the workers are asked again, and their failure counts.
-    pub fn not_registered(what: &str, name: &str, grace_end: Timestamp) -> Self {
-        let description = format!(
-            "no worker has registered the {what} `{name}`; it fails unless a deployment brings \
+    /// two words.
+    pub fn not_registered(what: &str, name: &str) -> Self {
+        StallKind::NotRegistered.because(format_args!(
+            "no worker has registered the {what} `{name}`; deploy one, or terminate the instance"
+        ))
+    }
+
+    /// Creates the stall for a start of a workflow that no worker knows, if the deployment that
+    /// changed the workers at `deployed` may still be in progress. After that time, the workers are
+    /// asked again, and their failure counts.
+    pub fn awaits_deployment(name: &str, deployed: Timestamp, now: Timestamp) -> Option<Self> {
+        let grace_end = deployed.saturating_add(DEPLOYMENT_GRACE);
+        let description = format_args!(
+            "no worker has registered the workflow `{name}`; it fails unless a deployment brings \
              one soon"
         );
-        Self {
+        (now < grace_end).then(|| Self {
             retry_at: Some(grace_end),
             ..StallKind::NotRegistered.because(description)
-        }
+        })
     }
 
     pub(crate) fn crashes(activity: &str, now: Timestamp) -> Self {

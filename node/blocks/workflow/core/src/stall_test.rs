@@ -74,7 +74,9 @@ fn a_worker_that_ends_a_workflow_as_stalled_lacks_its_version() {
 #[test]
 fn a_stall_for_a_deployment_has_an_alarm_until_a_worker_has_the_workflow() {
     let grace_end = Timestamp::from_secs(1_300);
-    let stall = Stall::not_registered("workflow", "order", grace_end);
+    let deployed = Timestamp::from_secs(1_000);
+    assert_eq!(Stall::awaits_deployment("order", deployed, grace_end), None);
+    let stall = Stall::awaits_deployment("order", deployed, deployed).unwrap();
     let mut stage = WorkflowStage::new();
     stage.update("a", |instance| instance.stall(&stall, NOW));
     assert_eq!(stage.alarm("a"), Some(grace_end));

@@ -242,6 +242,7 @@ fn continue_as_new(
         updated,
         execution_id,
         first_turn: Some(created),
+        is_continued: true,
         stalls: Vec::new(),
         stall_retry_at: None,
         losses: BTreeMap::new(),

@@ -22,8 +22,6 @@ pub const MAX_STREAMS: usize = 128;
 const MAX_NAMED_LIMITS: usize = 10_000;
 /// If the directory has more apps than this, it forgets those without workers.
 const MAX_APPS: usize = 4_096;
-/// For this time after a change of an app's workers, a deployment may still be in progress.
-const DEPLOYMENT_GRACE: Duration = Duration::from_secs(300);
 /// The time within which a running node learns of a new worker.
 const GOSSIP_DELAY: Duration = Duration::from_secs(5);
 
@@ -181,32 +179,22 @@ impl WorkerDirectory {
         self.app_workers(namespace, app)?.absent_since
     }
 
-    /// Returns until when a deployment may bring an app a worker that knows more names than the
-    /// current ones, or `None` if that time is over.
+    /// Returns when a deployment has last changed an app's workers, as far as this node knows.
     ///
     /// The arrival of the first worker is no deployment, except for instances that were `created`
     /// before it.
-    pub fn grace_end(
+    pub fn last_deployment(
         &self,
         namespace: &str,
         app: &str,
         created: Timestamp,
-        now: Timestamp,
     ) -> Option<Timestamp> {
         let workers = self.app_workers(namespace, app)?;
         let has_changed = !workers.is_first || created < workers.changed_at;
         let may_have_missed_change = created.saturating_add(GOSSIP_DELAY) < workers.first_seen;
 
-        let changes = [
-            has_changed.then_some(workers.changed_at),
-            may_have_missed_change.then_some(workers.first_seen),
-        ];
-        let end = changes
-            .into_iter()
-            .flatten()
-            .max()?
-            .saturating_add(DEPLOYMENT_GRACE);
-        (now < end).then_some(end)
+        let changed = has_changed.then_some(workers.changed_at);
+        changed.max(may_have_missed_change.then_some(workers.first_seen))
     }
 
     /// The retention of an app with workers.

@@ -56,7 +56,7 @@ fn an_app_is_absent_since_its_last_stream_has_ended() {
 }
 
 #[test]
-fn a_change_of_workers_begins_a_grace_but_the_first_worker_only_for_older_instances() {
+fn a_change_of_workers_is_a_deployment_but_the_first_worker_only_for_older_instances() {
     let minute = |count: i64| Timestamp::from_secs(60 * count);
     let connect = |before: &WorkerDirectory, streams: &[u64], connected, now| {
         let offer = WorkerOffer {
@@ -68,24 +68,27 @@ fn a_change_of_workers_begins_a_grace_but_the_first_worker_only_for_older_instan
         };
         before.next([(NodeId(1), (1, offer))].into(), minute(now))
     };
-    let grace_end = |directory: &WorkerDirectory, created, now| {
-        directory.grace_end("default", "shop", minute(created), minute(now))
+    let deployed = |directory: &WorkerDirectory, created| {
+        directory.last_deployment("default", "shop", minute(created))
     };
 
     let first = connect(&WorkerDirectory::default(), &[1], 10, 10);
-    assert_eq!(grace_end(&first, 11, 11), None);
-    assert_eq!(grace_end(&first, 9, 11), Some(minute(15)));
+    assert_eq!(deployed(&first, 11), None);
+    assert_eq!(deployed(&first, 9), Some(minute(10)));
 
     let grown = connect(&first, &[1, 2], 20, 20);
-    assert_eq!(grace_end(&grown, 21, 21), Some(minute(25)));
-    assert_eq!(grace_end(&connect(&grown, &[1, 2], 20, 25), 21, 25), None);
+    assert_eq!(deployed(&grown, 21), Some(minute(20)));
+    assert_eq!(
+        deployed(&connect(&grown, &[1, 2], 20, 25), 21),
+        Some(minute(20))
+    );
 
     let shrunk = connect(&grown, &[1], 20, 30);
-    assert_eq!(grace_end(&shrunk, 31, 31), Some(minute(35)));
+    assert_eq!(deployed(&shrunk, 31), Some(minute(30)));
 
     // A node that has just started cannot know that.
     let restarted = connect(&WorkerDirectory::default(), &[1], 10, 32);
-    assert_eq!(grace_end(&restarted, 31, 32), Some(minute(37)));
+    assert_eq!(deployed(&restarted, 31), Some(minute(32)));
 }
 
 #[test]

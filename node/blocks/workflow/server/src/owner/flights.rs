@@ -463,15 +463,16 @@ impl InstanceFlights {
         }
 
         let now = clock::wall();
-        match workers.grace_end(namespace, &result.app, created, now) {
-            Some(end) => {
-                self.work.refused.insert(Some(id), workers.clone());
-                instance.stall(&Stall::not_registered("activity", &request.name, end), now);
-            }
-            None => {
-                self.work.declined.remove(&id);
-                instance.finish_task(result, now);
-            }
+        if workers
+            .last_deployment(namespace, &result.app, created)
+            .is_some()
+        {
+            self.work.refused.insert(Some(id), workers.clone());
+            instance.stall(&Stall::not_registered("activity", &request.name), now);
+        } else {
+            // The app has only ever had this worker, so the name is wrong.
+            self.work.declined.remove(&id);
+            instance.finish_task(result, now);
         }
     }
 
@@ -498,7 +499,7 @@ impl InstanceFlights {
         }
     }
 
-    /// Returns a stall if no worker knows the workflow, but a deployment may still bring one.
+    /// Returns a stall if no worker knows the workflow, unless its name is evidently wrong.
     fn stall_for_deployment(
         &self,
         fit: &ResponseFit,
@@ -510,8 +511,14 @@ impl InstanceFlights {
         let InstanceKey { namespace, app, .. } = &self.key;
 
         let workers = self.context.workers.directory().borrow().clone();
-        let end = workers.grace_end(namespace, app, execution.created(), clock::wall())?;
-        Some(Stall::not_registered("workflow", execution.name(), end))
+        let deployed = workers.last_deployment(namespace, app, execution.created());
+
+        // The failure of a child would end the work of its parent.
+        let is_child = execution.parent_execution().is_some();
+        if execution.has_run() || (is_child && deployed.is_some()) {
+            return Some(Stall::not_registered("workflow", execution.name()));
+        }
+        Stall::awaits_deployment(execution.name(), deployed?, clock::wall())
     }
 
     fn on_refusal(
