@@ -14,7 +14,7 @@ callboard_base::problem_kinds! {
     /// Events were removed before every consumer group had handled them.
     EVENTS_DROPPED = warning("events-dropped", 400);
     /// Events have waited an hour (for actors, 15 seconds) for a consumer group that has no
-    /// subscriber. They are deleted with the group after seven days.
+    /// subscriber. After seven days, they are deleted with the group if space gets short.
     GROUP_ABSENT = warning("group-absent", 410).cluster_wide();
     /// A consumer group has given up on events. They are parked until an operator redelivers or
     /// discards them.

@@ -322,6 +322,11 @@ impl OwnedEpoch {
         self.writes.check_disk_space()
     }
 
+    /// Whether the topics exceed their share of a disk that has a replica of the partition.
+    pub fn are_topics_over_budget(&self) -> bool {
+        self.writes.are_topics_over_budget()
+    }
+
     /// Checks that no restore holds the key. Call it before reading rows that belong together.
     ///
     /// # Errors

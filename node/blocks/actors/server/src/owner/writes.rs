@@ -119,6 +119,12 @@ impl OwnerWrites {
         }
     }
 
+    /// Whether the topics exceed their share of a disk that has a replica of the partition.
+    pub fn are_topics_over_budget(&self) -> bool {
+        let group = GroupId::Partition(self.partition.id());
+        self.disk.topic_pressure_for(group) != TopicPressure::WithinBudget
+    }
+
     /// Whether the disk budget of topics allows more events in this shard.
     fn accepts_events(&self, shard: &ShardKey) -> Result<bool, Error> {
         let group = GroupId::Partition(self.partition.id());

@@ -13,12 +13,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use callboard_machine::limits::MAX_GROUPS;
 use callboard_machine::partition::topic::{
     GroupProgress, GroupRecord, MARK_TTL, ShardHead, ShardProgress, StoredEvent, TopicOp,
 };
 use callboard_types::Timestamp;
 
-/// A group that has not registered for this long is forgotten.
+use super::publish::{MAX_BYTES, MAX_EVENTS};
+
+/// A group that has not registered for this long is forgotten when its space is needed.
 pub const GROUP_TTL: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// The owner forgets no group before it has watched the shard for this long. After a long stop of
 /// the cluster or a restore, the subscribers need time to register again.
@@ -48,6 +51,8 @@ pub struct RetentionFacts<'a> {
     pub aged_before: u64,
     /// For how long this owner has had the shard in memory, while no group lost its subscribers.
     pub watched_for: Duration,
+    /// Whether the topics exceed their share of a disk.
+    pub is_over_budget: bool,
     /// The wall clock.
     pub now: Timestamp,
 }
@@ -167,7 +172,7 @@ impl RetentionFacts<'_> {
         let forgotten = covering
             .iter()
             .copied()
-            .filter(is_old)
+            .filter(|record| is_old(record) && self.needs_space())
             .filter(|record| may_forget(&record.group));
         RetentionPlan {
             joining,
@@ -175,6 +180,15 @@ impl RetentionFacts<'_> {
             forgotten: forgotten.cloned().collect(),
             lost,
         }
+    }
+
+    /// Whether absent groups will soon make the broker refuse events or new groups.
+    fn needs_space(&self) -> bool {
+        let head = self.progress.head;
+        self.is_over_budget
+            || head.waiting() >= MAX_EVENTS / 2
+            || head.waiting_bytes() >= MAX_BYTES / 2
+            || self.registry.len() >= MAX_GROUPS / 4 * 3
     }
 
     /// Returns the operations that trim old events, retain delivered ones, and purge expired ones.
@@ -232,6 +246,17 @@ mod tests {
         expired: u64,
         hours: u64,
     ) -> RetentionPlan {
+        plan_with_budget(cursors, registered, running, expired, hours, true)
+    }
+
+    fn plan_with_budget(
+        cursors: &[(&str, u64)],
+        registered: &[&str],
+        running: &[&str],
+        expired: u64,
+        hours: u64,
+        is_over_budget: bool,
+    ) -> RetentionPlan {
         let at = |group: &str, cursor: u64| {
             let terms = CursorTerms {
                 is_ephemeral: group == "uuid",
@@ -263,6 +288,7 @@ mod tests {
             running: &running.iter().map(|group| group.to_string()).collect(),
             expired_before: expired,
             aged_before: 10,
+            is_over_budget,
             watched_for: Duration::from_secs(hours * 3_600),
             now: Timestamp(0).saturating_add(GROUP_TTL),
         };
@@ -326,6 +352,14 @@ mod tests {
                 ..RetentionPlan::default()
             }
         );
+    }
+
+    #[test]
+    fn an_absent_group_keeps_its_events_while_there_is_space() {
+        let plan =
+            |is_over_budget| plan_with_budget(&[("away", 2)], &["away"], &[], 0, 2, is_over_budget);
+        assert_eq!(plan(false), RetentionPlan::default());
+        assert_eq!(plan(true).forgotten, [record("away")]);
     }
 
     #[test]

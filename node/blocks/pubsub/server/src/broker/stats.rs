@@ -182,7 +182,7 @@ pub(super) fn absent_groups(
                 "events of the topic {topic} wait for the group {group}, which has no subscriber"
             );
             let advice = "start its app, or run `callboard topics remove-group`; after seven \
-                          days it loses its events";
+                          days it loses its events if space gets short";
             let subject = format!("{namespace}/{pubsub}/{topic}/{group}");
             problems.insert(
                 subject.clone(),

@@ -106,6 +106,7 @@ impl ShardUpkeep {
             expired_before,
             aged_before,
             watched_for: self.watched_for,
+            is_over_budget: log.epoch.are_topics_over_budget(),
             now: clock::wall(),
         };
         let plan = facts.plan();
@@ -181,7 +182,8 @@ async fn apply_plan(
     {
         tracing::warn!(
             %topic, %group,
-            "a consumer group has not run for 7 days; its waiting and parked events are deleted"
+            "a consumer group has not run for 7 days, and its space is needed; its waiting and \
+             parked events are deleted"
         );
         log.context
             .change_registry(topic, TopicOp::Unregister { topic: name, group })
