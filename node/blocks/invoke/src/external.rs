@@ -163,7 +163,10 @@ impl ExternalClient {
 
         let mut url = join_url(&endpoint.base_url, request.uri())?;
         for (name, value) in &endpoint.headers {
-            request.headers_mut().insert(name, value.clone());
+            // Any of them may be a key, which must not follow a redirect to another origin.
+            let mut value = value.clone();
+            value.set_sensitive(true);
+            request.headers_mut().insert(name, value);
         }
         if tunnel::is_tunnel(&request) {
             return self.send(&url, Some(endpoint), DIAL_TIMEOUT, request).await;

@@ -160,6 +160,29 @@ async fn a_named_endpoint_is_called_with_its_headers_and_listed_in_metadata() {
     );
 }
 
+#[tokio::test]
+async fn the_headers_of_an_endpoint_follow_a_redirect_only_within_its_origin() {
+    let (shop, other) = (outside().await, outside().await);
+    let away = format!("http://127.0.0.1:{}/goal", other.port());
+    for (path, location) in [("/start", "/next".to_owned()), ("/next", away)] {
+        shop.on(path, move |_| {
+            let reply = Reply::status(302).header("location", &location);
+            async { reply }
+        });
+    }
+    let spec = format!(
+        "  baseUrl: http://127.0.0.1:{}\n  headers:\n  - name: X-Api-Key\n    value: secret\n",
+        shop.port()
+    );
+    let setup = Setup::default().resource("shop.yaml", &endpoint("shop", &spec));
+    let node = setup.ready().await;
+
+    let path = "/v1.0/invoke/shop/method/start";
+    node.get(path).send().await.expect(200);
+    assert_eq!(shop.calls()[1].header("x-api-key"), Some("secret"));
+    assert_eq!(other.calls()[0].header("x-api-key"), None);
+}
+
 /// pkg/runtime/channels/channels.go: the client of an endpoint reads the variables that Go's does.
 #[tokio::test]
 async fn an_endpoint_is_called_through_the_proxy_of_the_environment() {
