@@ -105,6 +105,16 @@ async fn a_link_logs_in_once_and_its_session_works_only_in_the_console() {
         .send()
         .await
         .expect(401);
+    let ended = session_of(log_in(&node.token("operator").expect("a token")).await);
+    post(console, call, &ended, form.clone()).await.expect(200);
+    post(console, "/logout", "", format!("session={ended}"))
+        .await
+        .expect(200);
+    post(console, call, &ended, form.clone()).await.expect(401);
+    post(console, call, &operator, form.clone())
+        .await
+        .expect(200);
+
     node.post("/cluster/v1/tokens").send().await.expect(204);
     post(console, call, &operator, form.clone())
         .await

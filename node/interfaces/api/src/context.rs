@@ -22,7 +22,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::logins::LoginTickets;
+use super::logins::{ConsoleSessions, LoginTickets};
 
 /// The building blocks that run on every node, including the node of the shared store.
 pub struct BuildingBlocks {
@@ -69,6 +69,7 @@ pub struct NodeContext {
     pub phase: watch::Sender<NodePhase>,
     /// The links that log in to the console.
     pub(crate) login_tickets: LoginTickets,
+    pub(crate) console_sessions: ConsoleSessions,
     /// The HTTP ingress. Set when the servers start.
     pub ingress: OnceLock<Arc<Ingress>>,
 }
@@ -94,6 +95,7 @@ impl NodeContext {
             closing: CancellationToken::new(),
         };
 
+        let console_sessions = ConsoleSessions::read(&cluster.joined.local.dir);
         Self {
             config,
             blocks,
@@ -106,6 +108,7 @@ impl NodeContext {
             extended_metadata: RwLock::default(),
             phase,
             login_tickets: LoginTickets::default(),
+            console_sessions,
             ingress: OnceLock::new(),
         }
     }

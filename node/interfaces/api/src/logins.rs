@@ -2,10 +2,12 @@
 //!
 //! A login link has a *ticket*, which works once, at the node that has made it. The console
 //! exchanges a ticket or a token for a *session*. So the long-lived token is never in a URL, and a
-//! browser does not store it. A session works only at the port of a console. It is signed with the
-//! secret of the tokens: it outlives a restart of the node, and ends when the tokens are replaced.
+//! browser does not store it. A session works only at the console that has opened it. It outlives a
+//! restart of the node, and ends with a logout or when the tokens are replaced.
 
 use std::collections::VecDeque;
+use std::io;
+use std::path::PathBuf;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -13,46 +15,106 @@ use callboard_cluster_core::OperatorRole;
 use callboard_machine::meta::OperatorSecret;
 use callboard_network::mtls::authority::derive_key;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use super::rights::constant_time_eq;
 
 const TICKET_SECONDS: i64 = 5 * 60;
-pub(crate) const SESSION_SECONDS: i64 = 12 * 60 * 60;
+const SESSION_SECONDS: i64 = 12 * 60 * 60;
 /// How many unused tickets a node keeps for each role. A further one replaces the oldest.
 const MAX_TICKETS: usize = 64;
 pub(crate) const SESSION_PREFIX: &str = "callboard-session-";
 
-/// Creates a signed session for `role`. `expires_at` is in seconds since the Unix epoch.
-pub(crate) fn sign_session(secret: &OperatorSecret, role: OperatorRole, expires_at: i64) -> String {
-    let signature = derive_key(
-        &secret.secret,
-        &format!("console session of {} until {expires_at}", role.name()),
-    );
-    format!(
-        "{SESSION_PREFIX}{expires_at}-{}",
-        URL_SAFE_NO_PAD.encode(signature)
-    )
+/// How many sessions a node keeps for each role. A further one ends the oldest.
+const MAX_SESSIONS: usize = 256;
+/// The file in the data directory that has the sessions.
+const SESSIONS_FILE: &str = "console-sessions";
+
+/// The open sessions of this node's console.
+pub struct ConsoleSessions {
+    file: PathBuf,
+    open: Mutex<Vec<ConsoleSession>>,
 }
 
-/// Returns the role of a session if its signature is valid and it has not expired.
-pub(crate) fn verify_session(
-    secret: &OperatorSecret,
-    candidate: &str,
-    now: i64,
-) -> Option<OperatorRole> {
-    let (expiry, _signature) = candidate.strip_prefix(SESSION_PREFIX)?.split_once('-')?;
-    let expires_at: i64 = expiry.parse().ok()?;
+#[derive(Serialize, Deserialize)]
+struct ConsoleSession {
+    /// See [`digest`].
+    digest: String,
+    is_operator: bool,
+    /// In seconds since the Unix epoch.
+    expires_at: i64,
+}
 
-    let is_signed = |role: &OperatorRole| {
-        constant_time_eq(
-            candidate.as_bytes(),
-            sign_session(secret, *role, expires_at).as_bytes(),
-        )
-    };
-    OperatorRole::ALL
-        .into_iter()
-        .find(is_signed)
-        .filter(|_| now < expires_at)
+/// What is stored of a session. It does not reveal the session, and fits it only under this secret.
+fn digest(secret: &OperatorSecret, session: &str) -> String {
+    URL_SAFE_NO_PAD.encode(derive_key(&secret.secret, session))
+}
+
+impl ConsoleSessions {
+    /// Reads the sessions from a data directory. Without a valid file, users log in again.
+    pub(crate) fn read(directory: &std::path::Path) -> Self {
+        let file = directory.join(SESSIONS_FILE);
+        let stored = std::fs::read(&file).unwrap_or_default();
+        let open = Mutex::new(serde_json::from_slice(&stored).unwrap_or_default());
+        Self { file, open }
+    }
+
+    pub(crate) fn open(&self, secret: &OperatorSecret, role: OperatorRole, now: i64) -> String {
+        let session = format!("{SESSION_PREFIX}{:032x}", rand::random::<u128>());
+        let is_operator = role == OperatorRole::Operator;
+        let has_role = |open: &ConsoleSession| open.is_operator == is_operator;
+
+        let mut open = self.open.lock();
+        open.retain(|open| now < open.expires_at);
+        if open.iter().filter(|open| has_role(open)).count() >= MAX_SESSIONS
+            && let Some(oldest) = open.iter().position(has_role)
+        {
+            open.remove(oldest);
+        }
+        open.push(ConsoleSession {
+            digest: digest(secret, &session),
+            is_operator,
+            expires_at: now.saturating_add(SESSION_SECONDS),
+        });
+        self.store(&open);
+        session
+    }
+
+    /// Returns the role of a session that is open.
+    pub(crate) fn role(
+        &self,
+        secret: &OperatorSecret,
+        session: &str,
+        now: i64,
+    ) -> Option<OperatorRole> {
+        let digest = digest(secret, session);
+        let open = self.open.lock();
+        let found = open.iter().find(|open| open.digest == digest)?;
+        (now < found.expires_at).then_some(if found.is_operator {
+            OperatorRole::Operator
+        } else {
+            OperatorRole::Reader
+        })
+    }
+
+    pub(crate) fn close(&self, secret: &OperatorSecret, session: &str) {
+        let digest = digest(secret, session);
+        let mut open = self.open.lock();
+        if let Some(index) = open.iter().position(|open| open.digest == digest) {
+            open.remove(index);
+            self.store(&open);
+        }
+    }
+
+    fn store(&self, open: &[ConsoleSession]) {
+        let stored = serde_json::to_vec(open)
+            .map_err(io::Error::from)
+            .and_then(|json| std::fs::write(&self.file, json));
+        if stored.is_err() {
+            // An outdated file would bring closed sessions back.
+            let _ = std::fs::remove_file(&self.file);
+        }
+    }
 }
 
 /// The tickets of login links that have not been used.
@@ -119,15 +181,19 @@ mod tests {
 
     #[test]
     fn a_session_has_its_role_until_it_ends_or_the_tokens_are_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let after_restart = || ConsoleSessions::read(directory.path());
         for role in OperatorRole::ALL {
-            let given = sign_session(&SECRET, role, 100);
-            assert_eq!(verify_session(&SECRET, &given, 99), Some(role));
-            assert_eq!(verify_session(&SECRET, &given, 100), None);
-            assert_eq!(verify_session(&ROTATED, &given, 99), None);
-            assert_eq!(
-                verify_session(&SECRET, &given.replacen("100", "900", 1), 99),
-                None
-            );
+            let [given, other] = [(); 2].map(|()| after_restart().open(&SECRET, role, 0));
+            let sessions = after_restart();
+            assert_eq!(sessions.role(&SECRET, &given, 99), Some(role));
+            assert_eq!(sessions.role(&SECRET, &given, SESSION_SECONDS), None);
+            assert_eq!(sessions.role(&ROTATED, &given, 99), None);
+
+            sessions.close(&SECRET, &given);
+            assert_eq!(sessions.role(&SECRET, &given, 99), None);
+            assert_eq!(after_restart().role(&SECRET, &given, 99), None);
+            assert_eq!(sessions.role(&SECRET, &other, 99), Some(role));
         }
     }
 

@@ -268,7 +268,9 @@ const COMMANDS = {
     showConnection();
     schedule(0);
   },
-  logout() {
+  async logout() {
+    const answer = await post("/logout", { session: stored("session") }).catch(() => null);
+    if (!answer?.ok) alert("The node does not answer, so the session stays valid until it expires.");
     store("session", null);
     location.assign("/");
   },

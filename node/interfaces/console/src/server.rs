@@ -187,6 +187,12 @@ impl ConsoleServer {
             return text(StatusCode::BAD_REQUEST, "the form is not valid");
         };
 
+        // Only the holder of a session can name it, so this works from a page of any age.
+        if visit.path == "/logout" {
+            self.backend.log_out(form.get("session"));
+            return json("{}".to_owned());
+        }
+
         let token = form.0.remove("page-token").unwrap_or_default();
         if !self.guard.admits_change(headers, &token) {
             return text(

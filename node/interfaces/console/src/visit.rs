@@ -52,6 +52,9 @@ pub trait ConsoleBackend: Send + Sync + 'static {
     /// Exchanges a token or the ticket of a login link for a session. Returns `None` if the secret
     /// is invalid.
     fn log_in(&self, secret: &str) -> Option<String>;
+
+    /// Ends a session.
+    fn log_out(&self, session: &str);
 }
 
 /// The reason why a request to the cluster API failed.

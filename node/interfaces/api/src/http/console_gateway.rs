@@ -19,7 +19,7 @@ use http::{HeaderValue, Request, StatusCode};
 
 use super::HttpApiInner;
 use super::audit::{AuditedPort, RequestedChange};
-use crate::logins::{SESSION_PREFIX, SESSION_SECONDS, sign_session, verify_session};
+use crate::logins::SESSION_PREFIX;
 use crate::rights::{constant_time_eq, credentials};
 
 /// The console's backend, which calls the cluster API of the same node.
@@ -39,7 +39,8 @@ impl ConsoleGateway {
         };
 
         let token = self.secret().and_then(|secret| {
-            let role = verify_session(&secret, session, clock::wall().as_secs())?;
+            let sessions = &self.0.node.console_sessions;
+            let role = sessions.role(&secret, session, clock::wall().as_secs())?;
             HeaderValue::try_from(format!("Bearer {}", derive_token(role, &secret))).ok()
         });
         request.headers_mut().remove(AUTHORIZATION);
@@ -82,10 +83,12 @@ impl ConsoleBackend for ConsoleGateway {
         });
         let role =
             token_role.or_else(|| self.0.node.login_tickets.redeem(credential, &secret, now))?;
-        Some(sign_session(
-            &secret,
-            role,
-            now.saturating_add(SESSION_SECONDS),
-        ))
+        Some(self.0.node.console_sessions.open(&secret, role, now))
+    }
+
+    fn log_out(&self, session: &str) {
+        if let Some(secret) = self.secret() {
+            self.0.node.console_sessions.close(&secret, session);
+        }
     }
 }

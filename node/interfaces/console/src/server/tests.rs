@@ -39,6 +39,8 @@ impl ConsoleBackend for HostileBackend {
 
     fn audit_refused_form(&self, _: IpAddr, _: &Parts, _: StatusCode) {}
 
+    fn log_out(&self, _: &str) {}
+
     fn log_in(&self, _: &str) -> Option<String> {
         None
     }

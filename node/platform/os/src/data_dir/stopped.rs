@@ -39,6 +39,7 @@ const NODE_FILES: &[&str] = &[
     "join-token",
     "operator-token",
     "reader-token",
+    "console-sessions",
     "gateway-key",
     "gateway-certificate",
     // Notes about the app.
