@@ -109,6 +109,7 @@ fn start_parts(
     );
     let pubsub = StartingPubsub::new(&context, resources.clone(), actors.handle());
     let workflows = StartingWorkflows::new(&context, resources.clone());
+    let caches = callboard_ingress_server::CacheService::register(&actors.handle());
     let pod_cache = Arc::new(super::readiness::pod_status::PodCache::default());
 
     // 2. The handlers for the calls of other nodes.
@@ -147,6 +148,7 @@ fn start_parts(
         registry,
         app,
         proxy_queries,
+        caches,
     };
     start_block_tasks(&member, &blocks);
     let updates = member.start_tasks(disk, parts::problem_lister(&blocks));

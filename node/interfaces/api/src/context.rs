@@ -40,6 +40,8 @@ pub struct BuildingBlocks {
     pub backup: NodeBackup,
     /// Serves the queries of other nodes about this node's API proxies.
     pub proxy_queries: ProxyQueryService,
+    /// Keeps the caches of API proxies in the partitions that this node owns.
+    pub caches: Arc<callboard_ingress_server::CacheService>,
 }
 
 /// A node that is a member of its cluster. The node's own handlers and tasks share one.

@@ -35,11 +35,8 @@ pub async fn write(site: &Installation, notes: &mut Notes) {
     write_products(site, notes).await;
 
     call(site, "/put?value=stored", ANONYMOUS).await;
-    // On a shared store, the binary of 58c269eb responds to `PopulateCache` with 503.
-    if !site.storage.is_empty() {
-        call(site, "/populate?value=cached", ANONYMOUS).await;
-        notes.set("cache entry", "cached");
-    }
+    call(site, "/populate?value=cached", ANONYMOUS).await;
+    notes.set("cache entry", "cached");
 
     for (kept, rest, evidence) in [
         (Kept::Always, "apis/hello", "2"),
@@ -168,6 +165,8 @@ pub async fn check(site: &Installation, notes: &Notes, origin: Origin) {
         if let Some(entry) = notes.find("cache entry") {
             assert_eq!(call(site, "/lookup", ANONYMOUS).await.text(), entry);
         }
+        call(site, "/populate?value=later", ANONYMOUS).await;
+        assert_eq!(call(site, "/lookup", ANONYMOUS).await.text(), "later");
 
         let count = call(site, "/cart/keyed/add", ("x-api-key", "route-key")).await;
         assert_eq!(count.json(), 2);

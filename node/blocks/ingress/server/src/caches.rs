@@ -10,7 +10,6 @@ mod owner;
 mod removals;
 mod writer;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_actors::Actors;
@@ -22,7 +21,8 @@ use callboard_ingress_core::cache::{
 };
 use callboard_network::peer::PeerRequest;
 
-use self::owner::{CacheBucket, CacheService, ChangeCache, ListCacheRemovals};
+pub use self::owner::CacheService;
+use self::owner::{CacheBucket, ChangeCache, ListCacheRemovals};
 use self::writer::CacheChange;
 use super::memory::FlowMemory;
 
@@ -39,21 +39,14 @@ pub struct FlowCaches {
     pub memory: FlowMemory,
     actors: Actors,
     problems: NodeProblems,
-    /// Keeps the service alive, because this node's partition owners hold it only weakly.
-    _service: Arc<CacheService>,
 }
 
 impl FlowCaches {
     pub fn new(actors: Actors, problems: NodeProblems) -> Self {
-        let service = Arc::new(CacheService {
-            actors: actors.clone(),
-        });
-        actors.add_service(&service);
         Self {
             memory: FlowMemory::default(),
             actors,
             problems,
-            _service: service,
         }
     }
 

@@ -131,3 +131,5 @@ pub use deployments::ServedProxies;
 pub use error::{DeploymentError, SourceProblem};
 pub use ingress::Ingress;
 pub use scripts::process as script_process;
+
+pub use caches::CacheService;

@@ -57,7 +57,19 @@ fn changes_own_cache(ChangeCache(bucket, _): &ChangeCache, gateway: &GatewayIden
 
 /// Starts a `CacheOwner` for each epoch in which this node owns a partition.
 pub struct CacheService {
-    pub actors: Actors,
+    actors: Actors,
+}
+
+impl CacheService {
+    /// Adds the service to the node's partition owners, which hold it only weakly. Each node that may
+    /// own a partition needs it, even one without an ingress.
+    pub fn register(actors: &Actors) -> Arc<Self> {
+        let service = Arc::new(Self {
+            actors: actors.clone(),
+        });
+        actors.add_service(&service);
+        service
+    }
 }
 
 /// Serves the caches of one partition for one epoch.
