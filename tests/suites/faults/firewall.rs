@@ -58,7 +58,7 @@ async fn status_with(cluster: &Cluster, text: &str) -> String {
     let node = cluster.node(0);
     eventually(TIMEOUT, &format!("the status says {text:?}"), async || {
         let mut command = node.client_command(&["status", "--address", &node.http().to_string()]);
-        command.envs(
+        command.env("CALLBOARD_CLEAR_TEXT", "true").envs(
             node.token("operator")
                 .map(|token| ("CALLBOARD_OPERATOR_TOKEN", token)),
         );

@@ -257,9 +257,14 @@ async fn another_machine_gets_only_readiness_and_the_dapr_api_in_clear_text() {
         &mut command(&node, &["status"], &node.http().to_string()),
         "CALLBOARD_CA_FILE is set",
     );
+    let mut in_clear_text = command(&node, &["status"], &node.http().to_string());
+    in_clear_text
+        .env_remove(CA_FILE)
+        .env("CALLBOARD_OPERATOR_TOKEN", &token);
+    assert_fails(&mut in_clear_text, "token would go to");
     assert_fails(
-        command(&node, &["status"], &node.http().to_string()).env_remove(CA_FILE),
-        "warning: tokens and data",
+        in_clear_text.env("CALLBOARD_CLEAR_TEXT", "true"),
+        "over TLS",
     );
     assert!(node.log().contains("only over https"), "{}", node.log());
 }

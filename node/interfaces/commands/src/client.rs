@@ -70,12 +70,13 @@ impl ApiEndpoint {
         format!("{scheme}{}", self.authority)
     }
 
-    /// Opens a connection for several requests, one after the other.
+    /// Opens a connection for several requests, one after the other. `has_token`: they carry an
+    /// operator's or a reader's token.
     ///
     /// # Errors
     ///
-    /// The node cannot be reached, TLS fails, or `CALLBOARD_CA_FILE` forbids clear text to it.
-    pub async fn connect(&self) -> anyhow::Result<ApiConnection> {
+    /// The node cannot be reached, TLS fails, or clear text to it is not allowed.
+    pub async fn connect(&self, has_token: bool) -> anyhow::Result<ApiConnection> {
         if !self.is_tls
             && let Some(path) = self.authority.strip_prefix(UNIX_SOCKET_PREFIX)
         {
@@ -93,7 +94,7 @@ impl ApiEndpoint {
             return ApiConnection::handshake(&self.authority, stream).await;
         }
 
-        tls::check_clear_text(&stream).with_context(|| self.url())?;
+        tls::check_clear_text(&stream, has_token).with_context(|| self.url())?;
         ApiConnection::handshake(&self.authority, stream).await
     }
 
@@ -112,7 +113,9 @@ impl ApiEndpoint {
     ///
     /// The request is not valid HTTP, the connection fails, or the response has over 256 MiB.
     pub async fn fetch(&self, request: ApiRequest) -> anyhow::Result<ApiResponse> {
-        self.connect().await?.fetch(request).await
+        let mut names = request.headers.iter().map(|(name, _)| name);
+        let has_token = names.any(|name| name.eq_ignore_ascii_case("authorization"));
+        self.connect(has_token).await?.fetch(request).await
     }
 }
 

@@ -24,6 +24,11 @@ impl OperatorClient {
         }
     }
 
+    /// Opens a connection for requests from [`Self::authorize`].
+    pub async fn connect(&self) -> anyhow::Result<crate::client::ApiConnection> {
+        self.endpoint.connect(self.token.is_some()).await
+    }
+
     /// Converts `request` to an HTTP request with the operator's credentials.
     pub fn authorize(&self, request: EncodedRequest) -> ApiRequest {
         let EncodedRequest {

@@ -20,6 +20,8 @@ use tokio_rustls::rustls::{self, CertificateError, ClientConfig};
 const CA_FILE: &str = "CALLBOARD_CA_FILE";
 /// The handshake timeout. A starting node may keep a connection waiting for several seconds.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The variable by which the user allows tokens in clear text.
+const CLEAR_TEXT: &str = "CALLBOARD_CLEAR_TEXT";
 const HTTPS_PORT: u16 = 443;
 
 /// Parses the text after `https://` into `host:port`. Returns `None` unless it is a host with an
@@ -60,10 +62,10 @@ pub async fn handshake(authority: &str, stream: TcpStream) -> anyhow::Result<Tls
 
 /// Refuses or warns about a clear-text connection to another machine.
 ///
-/// A user who sets a CA file expects TLS. If they forget `https://`, the node's refusal would come
-/// after the token has crossed the network, so this fails first. Other users get one warning,
-/// because a cluster need not use TLS.
-pub fn check_clear_text(stream: &TcpStream) -> anyhow::Result<()> {
+/// The node's refusal would come after a token has crossed the network, so this fails first, unless
+/// the user allows it. A user who sets a CA file expects TLS for all requests. Others get one
+/// warning, because the Dapr API need not use TLS.
+pub fn check_clear_text(stream: &TcpStream, has_token: bool) -> anyhow::Result<()> {
     static WARNED: Once = Once::new();
 
     let peer = stream.peer_addr()?;
@@ -75,6 +77,16 @@ pub fn check_clear_text(stream: &TcpStream) -> anyhow::Result<()> {
         bail!(
             "{CA_FILE} is set, so nothing goes to another machine in clear text; write https:// \
              in the address"
+        );
+    }
+
+    if std::env::var(CLEAR_TEXT).is_ok_and(|value| value == "true") {
+        return Ok(());
+    }
+    if has_token {
+        bail!(
+            "the operator's token would go to {peer} in clear text; write https:// in the address \
+             (`callboard help security`), or set {CLEAR_TEXT}=true if you trust the network"
         );
     }
 

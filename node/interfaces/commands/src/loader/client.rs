@@ -124,7 +124,6 @@ impl AdminClient for ImportClient {
                 Some(open) => open,
                 None => self
                     .node
-                    .endpoint
                     .connect()
                     .await
                     .map_err(ClusterApiError::Unanswered)?,
