@@ -428,14 +428,12 @@ impl ToDisk<disk::ReminderSpec> for ReminderSpec {
     fn to_disk(&self) -> disk::ReminderSpec {
         use disk::failure_policy::Policy;
 
-        let policy = match self.policy {
-            FailurePolicy::Drop => Policy::Drop(disk::DropPolicy {}),
-            FailurePolicy::Constant {
+        let policy = match self.policy.retries() {
+            None => Policy::Drop(disk::DropPolicy {}),
+            Some((interval_micros, max_retries)) => Policy::Constant(disk::ConstantPolicy {
                 interval_micros,
                 max_retries,
-            } => Policy::Constant(disk::ConstantPolicy {
-                interval_micros,
-                max_retries,
+                is_chosen: self.policy == FailurePolicy::DAPR_DEFAULT,
             }),
         };
 
@@ -460,10 +458,11 @@ impl FromDisk<disk::ReminderSpec> for ReminderSpec {
         let stored_policy = spec.policy.and_then(|policy| policy.policy);
         let policy = match required("failure policy", stored_policy)? {
             Policy::Drop(disk::DropPolicy {}) => FailurePolicy::Drop,
-            Policy::Constant(constant) => FailurePolicy::Constant {
-                interval_micros: constant.interval_micros,
-                max_retries: constant.max_retries,
-            },
+            Policy::Constant(constant) => FailurePolicy::from_stored(
+                constant.interval_micros,
+                constant.max_retries,
+                constant.is_chosen,
+            ),
         };
 
         Ok(Self {

@@ -26,6 +26,7 @@ mod numbers;
 mod observed;
 mod operate;
 mod orphans;
+mod parked;
 mod partition_keys;
 mod problems;
 mod reads;

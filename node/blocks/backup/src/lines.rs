@@ -136,6 +136,9 @@ enum LinePolicy {
     Constant {
         interval_micros: u64,
         max_retries: Option<u32>,
+        /// See [`FailurePolicy::from_stored`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        chosen: bool,
     },
 }
 
@@ -313,14 +316,12 @@ impl RecordLine {
         self.dropped = (*dropped > 0).then_some(*dropped);
         self.skipped = (*skipped > 0).then_some(*skipped);
 
-        self.failure_policy = Some(match *policy {
-            FailurePolicy::Drop => LinePolicy::Drop,
-            FailurePolicy::Constant {
+        self.failure_policy = Some(match policy.retries() {
+            None => LinePolicy::Drop,
+            Some((interval_micros, max_retries)) => LinePolicy::Constant {
                 interval_micros,
                 max_retries,
-            } => LinePolicy::Constant {
-                interval_micros,
-                max_retries,
+                chosen: *policy == FailurePolicy::DAPR_DEFAULT,
             },
         });
     }
@@ -466,10 +467,8 @@ impl RecordLine {
                 Some(LinePolicy::Constant {
                     interval_micros,
                     max_retries,
-                }) => FailurePolicy::Constant {
-                    interval_micros,
-                    max_retries,
-                },
+                    chosen,
+                }) => FailurePolicy::from_stored(interval_micros, max_retries, chosen),
             },
         };
 

@@ -239,6 +239,9 @@ pub struct ReminderListing {
     pub name: String,
     /// When it fires next.
     pub due: String,
+    /// Whether its last firing has failed, and waits for an operator. It is then never due.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub parked: bool,
     /// The number of that firing, from 1.
     pub occurrence: u64,
     /// How often a firing was dropped.
@@ -307,6 +310,9 @@ pub struct ScheduleLine {
     /// When it fires next. A time in the past means that it is late, for example because no app
     /// hosts it.
     pub due: String,
+    /// Whether its last firing has failed, and waits for an operator. It is then never due.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub parked: bool,
     /// The number of that firing, from 1.
     pub occurrence: u64,
     /// The period of a reminder or the schedule of a job, as given. Empty if it fires once.

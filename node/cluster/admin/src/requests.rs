@@ -272,10 +272,10 @@ requests! {
         pub namespace: Option<String>,
         /// The key, as `app||type||id||key`. With `type` and `id`, only the last part.
         pub key: Option<String>,
-        /// Selects only this actor type.
+        /// With `key`: the type of the actor.
         #[serde(rename = "type")]
         pub actor_type: Option<String>,
-        /// Selects only the actor with this id.
+        /// With `key`: the id of the actor.
         pub id: Option<String>,
         /// Lists the rows whose whole key begins with this text, which may be empty.
         pub prefix: Option<String>,
@@ -423,6 +423,9 @@ requests! {
         pub actor_type: Option<String>,
         /// Selects only the actor with this id.
         pub id: Option<String>,
+        /// Selects only those that are parked.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub parked: bool,
         /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
@@ -437,6 +440,9 @@ requests! {
         pub namespace: Option<String>,
         /// Selects only the jobs of this app.
         pub app: Option<String>,
+        /// Selects only those that are parked.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub parked: bool,
         /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
@@ -502,6 +508,9 @@ requests! {
         pub id: Option<String>,
         /// Selects only reminders or jobs with this name.
         pub name: Option<String>,
+        /// Selects only those that are parked.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub parked: bool,
         /// Repeats the dropped firings.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub dropped: bool,
@@ -525,6 +534,9 @@ requests! {
         pub id: Option<String>,
         /// Selects only reminders or jobs with this name.
         pub name: Option<String>,
+        /// Selects only those that are parked.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub parked: bool,
         /// The cursor from the previous page.
         pub after: Option<String>,
     }

@@ -59,6 +59,9 @@ pub struct RemindersArgs {
     /// Only the actor of this id
     #[arg(long)]
     id: Option<String>,
+    /// Only those that are parked
+    #[arg(long)]
+    parked: bool,
 }
 
 #[derive(Debug, Args)]
@@ -218,11 +221,13 @@ pub async fn reminders(
         namespace,
         actor_type,
         id,
+        parked,
         range,
         report: ReportArgs { form, node },
     } = args;
 
     let request = ListReminders {
+        parked,
         namespace,
         actor_type,
         id,
@@ -260,7 +265,7 @@ pub fn show_reminders(listing: RemindersAnswer, out: &mut impl Write) -> io::Res
             row.actor_type,
             row.id,
             row.name,
-            row.due,
+            if row.parked { "parked".into() } else { row.due },
             period,
             occurrence,
             row.dropped.to_string(),

@@ -71,6 +71,9 @@ pub struct JobsCommand {
     /// Only the jobs of this app
     #[arg(long, value_name = "ID")]
     app: Option<String>,
+    /// Only those that are parked
+    #[arg(long)]
+    parked: bool,
     #[command(flatten)]
     range: RowRange,
     #[command(flatten)]
@@ -120,6 +123,9 @@ struct ScheduleNames {
     /// All of them, whatever their names are
     #[arg(long)]
     all: bool,
+    /// All that are parked
+    #[arg(long)]
+    parked: bool,
 }
 
 /// The action to apply to the selected reminders or jobs.
@@ -174,6 +180,7 @@ pub async fn jobs(
         change: action,
         namespace,
         app,
+        parked,
         range,
         report,
     } = args;
@@ -181,6 +188,7 @@ pub async fn jobs(
     let (verb, app, selection) = match action {
         None => {
             let request = ListJobs {
+                parked,
                 namespace,
                 app,
                 ..Default::default()
@@ -243,7 +251,7 @@ async fn list_jobs(
             row.namespace,
             app,
             row.name,
-            row.due,
+            if row.parked { "parked".into() } else { row.due },
             human::period(&row.period),
             row.occurrence.to_string(),
             row.dropped.to_string(),
@@ -304,7 +312,7 @@ async fn fire_or_delete(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let ScheduleChoice {
-        names: ScheduleNames { name, all },
+        names,
         namespace,
         node,
     } = selection;
@@ -313,8 +321,6 @@ async fn fire_or_delete(
         ScheduleVerb::Fire { .. } => "Fired",
         ScheduleVerb::Delete => "Deleted",
     };
-
-    let name = if all { None } else { name };
 
     let mut done = 0;
     let mut failed = 0;
@@ -325,7 +331,7 @@ async fn fire_or_delete(
             verb,
             filter,
             namespace.clone(),
-            name.clone(),
+            &names,
             after.clone(),
         )
         .await
@@ -361,7 +367,7 @@ async fn change_page(
     verb: ScheduleVerb,
     filter: &ScheduleOwnerFilter,
     namespace: Option<String>,
-    name: Option<String>,
+    names: &ScheduleNames,
     after: Option<String>,
 ) -> Result<ScheduleChanges, ClusterApiError> {
     let ScheduleOwnerFilter {
@@ -369,6 +375,8 @@ async fn change_page(
         id,
         app,
     } = filter.clone();
+    let name = names.name.clone().filter(|_| !names.all);
+    let parked = names.parked;
 
     match verb {
         ScheduleVerb::Fire { dropped } => {
@@ -379,6 +387,7 @@ async fn change_page(
                 id,
                 name,
                 dropped,
+                parked,
                 occurrence: None,
                 after,
             };
@@ -392,6 +401,7 @@ async fn change_page(
                     app,
                     id,
                     name,
+                    parked,
                     after,
                 })
                 .await

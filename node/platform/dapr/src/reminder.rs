@@ -7,7 +7,10 @@
 //! An *occurrence* is one due time of a reminder. The failure policy decides how many *attempts* to
 //! deliver it are made. An attempt counts only if the app has responded or timed out, but not if a
 //! host was lost or an owner was replaced. After the last attempt the occurrence is abandoned and
-//! the schedule continues. Many retries without an interval would keep the app busy without pause.
+//! the schedule continues. Nothing makes up for a schedule's last occurrence, so without a policy
+//! that one is treated like an event: it is retried for minutes, and then *parked* for an operator.
+//!
+//! Many retries without an interval would keep the app busy without pause.
 //! So attempts are at least [`RETRY_FLOOR`] apart after [`UNPACED_ATTEMPTS`], or from the first one
 //! if the policy has no limit.
 //!
@@ -36,6 +39,11 @@ pub const RETRY_FLOOR: Duration = Duration::from_millis(100);
 /// How many attempts of a policy with a limit follow each other at the policy's own interval.
 pub const UNPACED_ATTEMPTS: u32 = 16;
 
+/// The attempts of a schedule's last occurrence without a policy. They span four minutes.
+const LAST_OCCURRENCE_ATTEMPTS: u32 = 10;
+/// The delay between these attempts doubles from one second up to this.
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+
 /// The action after a failed attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AfterFailure {
@@ -44,18 +52,24 @@ pub enum AfterFailure {
         /// The delay before that attempt.
         after: Duration,
     },
-    /// The occurrence is dropped, and the schedule continues.
+    /// The occurrence is dropped or [parked](is_parked_on_failure).
     GiveUp,
+}
+
+/// Whether an occurrence that is given up is kept for an operator. `is_last`: no other follows it.
+pub fn is_parked_on_failure(policy: FailurePolicy, is_last: bool) -> bool {
+    is_last && policy == FailurePolicy::Unset
 }
 
 /// Decides whether to retry an occurrence. `attempts` is how many it has had, including the failed
 /// one.
-pub fn after_failure(policy: FailurePolicy, attempts: u32) -> AfterFailure {
-    let FailurePolicy::Constant {
-        interval_micros,
-        max_retries,
-    } = policy
-    else {
+pub fn after_failure(policy: FailurePolicy, attempts: u32, is_last: bool) -> AfterFailure {
+    if is_parked_on_failure(policy, is_last) && attempts < LAST_OCCURRENCE_ATTEMPTS {
+        let after = Duration::from_secs(1 << attempts.saturating_sub(1)).min(MAX_BACKOFF);
+        return AfterFailure::Retry { after };
+    }
+
+    let Some((interval_micros, max_retries)) = policy.retries() else {
         return AfterFailure::GiveUp;
     };
     if max_retries.is_some_and(|max| attempts > max) {
@@ -85,7 +99,7 @@ pub struct ReminderRequest {
     /// Whether to replace an existing reminder of the same name. If not, such a reminder is an
     /// error.
     pub overwrite: bool,
-    /// The policy from `failurePolicy`; Dapr's default if the body has none.
+    /// The policy from `failurePolicy`.
     pub policy: FailurePolicy,
 }
 
@@ -286,12 +300,9 @@ fn parse_interval_micros(text: &str) -> Option<u64> {
 
 /// Formats a policy as it appears in requests.
 pub fn policy_json(policy: FailurePolicy) -> serde_json::Value {
-    match policy {
-        FailurePolicy::Drop => serde_json::json!({"drop": {}}),
-        FailurePolicy::Constant {
-            interval_micros,
-            max_retries,
-        } => {
+    match policy.retries() {
+        None => serde_json::json!({"drop": {}}),
+        Some((interval_micros, max_retries)) => {
             let mut constant =
                 serde_json::json!({"interval": format!("{}s", interval_micros as f64 / 1e6)});
             if let Some(retries) = max_retries {

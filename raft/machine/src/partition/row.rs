@@ -64,6 +64,19 @@ pub struct StoredReminder {
 }
 
 impl StoredReminder {
+    /// The due time of a parked reminder: an odd moment of the last second that RFC 3339 can express,
+    /// which no user chooses. So the row stays whole, never fires by itself, and ends the index.
+    pub const PARKED: Timestamp = Timestamp::from_micros(253_402_300_799_271_828);
+
+    /// Whether the last firing of the schedule has failed, and waits for an operator.
+    pub fn is_parked(&self) -> bool {
+        self.due == Self::PARKED
+    }
+
+    /// The number of the next firing, or of the one that has failed if the reminder is parked.
+    pub fn pending_number(&self) -> u64 {
+        (self.number() - u64::from(self.is_parked())).max(1)
+    }
     /// The number of the next firing in the schedule, from 1.
     pub fn number(&self) -> u64 {
         self.occurrence.saturating_add(self.skipped)

@@ -39,14 +39,17 @@ async fn attempts_are(
     })
     .await;
     let url = format!("/v1.0/actors/{CAT}/{id}/reminders/test");
-    stage.node.get(&url).send().await.expect(404);
+    let is_periodic = policy.get("period").is_some();
+    let status = if is_periodic { 200 } else { 404 };
+    stage.node.get(&url).send().await.expect(status);
 }
 
 /// actors/reminders/failurepolicy/noset/allfail.go
 #[tokio::test]
-async fn without_a_policy_a_firing_is_tried_four_times_a_second_apart() {
+async fn without_a_policy_a_firing_that_is_not_the_last_is_tried_four_times_a_second_apart() {
     let begun = std::time::Instant::now();
-    attempts_are(usize::MAX, 500, json!({}), 4, Duration::from_secs(3)).await;
+    let hourly = json!({"period": "1h"});
+    attempts_are(usize::MAX, 500, hourly, 4, Duration::from_secs(3)).await;
     assert!(
         begun.elapsed() >= Duration::from_secs(6),
         "three waits of a second and three quiet ones"
@@ -68,7 +71,8 @@ async fn without_a_policy_three_failures_make_four_attempts() {
 /// actors/reminders/failurepolicy/notfound.go
 #[tokio::test]
 async fn a_404_counts_as_a_failure_and_is_tried_four_times() {
-    attempts_are(usize::MAX, 404, json!({}), 4, Duration::from_secs(2)).await;
+    let hourly = json!({"period": "1h"});
+    attempts_are(usize::MAX, 404, hourly, 4, Duration::from_secs(2)).await;
 }
 
 /// actors/reminders/failurepolicy/constant/maxretries.go; both spellings over HTTP (DESIGN 5)

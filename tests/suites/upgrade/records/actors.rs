@@ -122,8 +122,12 @@ async fn write_reminders(site: &Installation) {
 
     let due = json!({"dueTime": "1h", "data": "wake up"});
     orders.remind("Alarm", "due", "once", due).await;
-    let failing = json!({"dueTime": "0s", "data": "try again"});
-    orders.remind("Alarm", "failing", "once", failing).await;
+    orders.remind("Alarm", "failing", "once", failing()).await;
+}
+
+/// A schedule whose firing is dropped when it fails.
+fn failing() -> Value {
+    json!({"dueTime": "0s", "data": "try again", "failurePolicy": {"drop": {}}})
 }
 
 async fn write_jobs(site: &Installation) {
@@ -135,11 +139,7 @@ async fn write_jobs(site: &Installation) {
     });
     for (node, name, job) in [
         (&site.billing.node, "morning", cron),
-        (
-            &site.orders.node,
-            "failing",
-            json!({"dueTime": "0s", "data": "try again"}),
-        ),
+        (&site.orders.node, "failing", failing()),
         (
             &site.orders.node,
             "once",

@@ -80,8 +80,9 @@
 //! - A *sealed* instance is superseded or *in doubt* (its cached state may be outdated), and awaits
 //!   removal.
 //! - A turn is *cut* off when the node stops waiting for it.
-//! - A reminder is *parked* while its type has no host. A *step* advances it in its schedule by one
-//!   or more occurrences.
+//! - Work is *parked* while it cannot run: the reminders of a type until that has a host, and a
+//!   reminder whose last firing has failed until an operator acts. A *step* advances a reminder in
+//!   its schedule by one or more occurrences.
 //! - An *intent* records a reminder change that a running turn has not committed yet, so that its
 //!   loss can be reported.
 //! - A restore's *hold* gives it exclusive use of the data that it covers in a partition.
@@ -195,6 +196,7 @@ mod loading;
 pub mod owner;
 mod owner_cache;
 mod ownership_proof;
+mod parked_reminders;
 mod partition_owners;
 mod peer_requests;
 pub mod problems;

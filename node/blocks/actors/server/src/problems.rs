@@ -12,6 +12,8 @@ callboard_base::problem_kinds! {
     TURN_STUCK = warning("turn-stuck", 160);
     /// Actors get the same events under two subscriptions.
     EVENTS_REPEATED = warning("events-repeated", 420);
+    /// The last firing of a reminder or job has failed for minutes, and waits for an operator.
+    REMINDERS_PARKED = warning("reminders-parked", 455).cluster_wide();
     /// Reminders, jobs or their firings were abandoned.
     REMINDERS_DROPPED = warning("reminders-dropped", 460);
     /// Acknowledged writes were discarded with a turn that failed.

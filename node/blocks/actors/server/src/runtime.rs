@@ -228,6 +228,8 @@ impl Actors {
         };
 
         tasks.spawn(TaskKind::Service, "host-problems", problems.run());
+        let parked = crate::parked_reminders::watch(router.owners.clone(), tasks.clone());
+        tasks.spawn(TaskKind::Service, "parked-reminders", parked);
         unhosted
     }
 

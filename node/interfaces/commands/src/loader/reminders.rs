@@ -26,7 +26,8 @@ pub fn remaining_reminder(actor: &ActorKey, name: String, reminder: StoredRemind
         (_, _) => spec.period.clone(),
     };
 
-    let due_time = rfc3339_micros(due).unwrap_or(spec.due_time);
+    let due_time = rfc3339_micros(due).filter(|_| due != StoredReminder::PARKED);
+    let due_time = due_time.unwrap_or(spec.due_time);
     let ttl = spec.expires_at.and_then(rfc3339_micros).unwrap_or_default();
     ActorOp::PutReminder {
         name,

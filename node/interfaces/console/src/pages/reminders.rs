@@ -92,6 +92,7 @@ async fn schedule_panel(visit: &PageVisit, view: &str, actor_type: &str, app: &s
 
     let (schedule, title, empty_title) = if view == "jobs" {
         let request = ListJobs {
+            parked: false,
             namespace,
             app: non_empty(app),
             limit: PAGE_ROWS,
@@ -215,6 +216,7 @@ fn delete_request(
         app,
         id,
         name,
+        parked: false,
         after: None,
     }
 }
@@ -275,7 +277,11 @@ fn schedule_table(visit: &PageVisit, rows: &[ScheduleLine]) -> DataTable {
         let cells = [
             inline("mono", &name),
             belongs_to_cell(&row.namespace, &row.actor_type, &row.id, row.app.as_deref()),
-            relative_time(&row.due).and(ends.unwrap_or_default()),
+            if row.parked {
+                plain("parked".to_owned())
+            } else {
+                relative_time(&row.due).and(ends.unwrap_or_default())
+            },
             period_cell(&row.period).note(missed),
             plain(format!("{}{total_suffix}", human::count(row.occurrence))),
             if row.dropped == 0 {

@@ -90,7 +90,7 @@ pub struct JobRequest {
     pub ttl: Option<String>,
     /// Whether to replace an existing job of the same name. If not, such a job is an error.
     pub overwrite: bool,
-    /// The policy from `failurePolicy`; Dapr's default if the body has none.
+    /// The policy from `failurePolicy`.
     pub policy: FailurePolicy,
 }
 

@@ -168,7 +168,7 @@ fn the_default_policy_makes_four_attempts_a_second_apart() {
         after: Duration::from_secs(1),
     };
     let after: Vec<_> = (1..=5)
-        .map(|attempts| after_failure(FailurePolicy::default(), attempts))
+        .map(|attempts| after_failure(FailurePolicy::default(), attempts, false))
         .collect();
     assert_eq!(
         after,
@@ -183,24 +183,44 @@ fn the_default_policy_makes_four_attempts_a_second_apart() {
 }
 
 #[test]
+fn without_a_policy_the_last_occurrence_backs_off_for_minutes() {
+    let delays = |policy| {
+        let after = (1..).map(|attempts| after_failure(policy, attempts, true));
+        let seconds = after.map_while(|after| match after {
+            AfterFailure::Retry { after } => Some(after.as_secs()),
+            AfterFailure::GiveUp => None,
+        });
+        Vec::from_iter(seconds)
+    };
+    assert_eq!(
+        delays(FailurePolicy::Unset),
+        [1, 2, 4, 8, 16, 32, 60, 60, 60]
+    );
+    assert_eq!(delays(FailurePolicy::DAPR_DEFAULT), [1, 1, 1]);
+}
+
+#[test]
 fn a_policy_makes_one_attempt_more_than_its_retries() {
-    assert_eq!(after_failure(FailurePolicy::Drop, 1), AfterFailure::GiveUp);
+    assert_eq!(
+        after_failure(FailurePolicy::Drop, 1, false),
+        AfterFailure::GiveUp
+    );
     let four = FailurePolicy::Constant {
         interval_micros: 0,
         max_retries: Some(4),
     };
     assert_eq!(
-        after_failure(four, 4),
+        after_failure(four, 4, false),
         AfterFailure::Retry {
             after: Duration::ZERO
         }
     );
-    assert_eq!(after_failure(four, 5), AfterFailure::GiveUp);
+    assert_eq!(after_failure(four, 5, false), AfterFailure::GiveUp);
     let none = FailurePolicy::Constant {
         interval_micros: 5,
         max_retries: Some(0),
     };
-    assert_eq!(after_failure(none, 1), AfterFailure::GiveUp);
+    assert_eq!(after_failure(none, 1, false), AfterFailure::GiveUp);
 }
 
 #[test]
@@ -210,13 +230,13 @@ fn many_retries_get_a_minimum_interval() {
         max_retries: Some(u32::MAX),
     };
     assert_eq!(
-        after_failure(many, UNPACED_ATTEMPTS - 1),
+        after_failure(many, UNPACED_ATTEMPTS - 1, false),
         AfterFailure::Retry {
             after: Duration::ZERO
         }
     );
     assert_eq!(
-        after_failure(many, UNPACED_ATTEMPTS),
+        after_failure(many, UNPACED_ATTEMPTS, false),
         AfterFailure::Retry { after: RETRY_FLOOR }
     );
     let spinning = FailurePolicy::Constant {
@@ -224,7 +244,7 @@ fn many_retries_get_a_minimum_interval() {
         max_retries: None,
     };
     assert_eq!(
-        after_failure(spinning, u32::MAX),
+        after_failure(spinning, u32::MAX, false),
         AfterFailure::Retry { after: RETRY_FLOOR }
     );
     let slow = FailurePolicy::Constant {
@@ -232,7 +252,7 @@ fn many_retries_get_a_minimum_interval() {
         max_retries: None,
     };
     assert_eq!(
-        after_failure(slow, 1),
+        after_failure(slow, 1, false),
         AfterFailure::Retry {
             after: Duration::from_secs(5)
         }

@@ -164,6 +164,8 @@ pub async fn reminders(
         more.as_ref().map(encode_position)
     };
 
+    rows.retain(|(_, _, reminder)| !request.parked || reminder.is_parked());
+
     let mut dropped = Vec::new();
     if is_first_page {
         let matches_filter = |firing: &DroppedFiring| {
@@ -211,7 +213,8 @@ fn reminder_line((actor, name, reminder): ReminderRow) -> ReminderListing {
         id: actor.actor_id.to_string(),
         name,
         due: rfc3339(reminder.due),
-        occurrence: reminder.number(),
+        parked: reminder.is_parked(),
+        occurrence: reminder.pending_number(),
         dropped: reminder.dropped,
         due_time: reminder.spec.due_time,
         period: reminder.spec.period,

@@ -1,6 +1,6 @@
 //! Reminders and jobs for operators: what fires next, what was dropped, fire and delete. A firing
-//! is *dropped* when it is abandoned without having succeeded. Jobs are stored as reminders of a
-//! reserved actor type for each app.
+//! is *dropped* when it is abandoned without having succeeded. If it was the last one, its reminder
+//! may be *parked*. Jobs are stored as reminders of a reserved actor type for each app.
 //!
 //! A request that fires or deletes handles one page, so that it ends in time however many reminders
 //! a type has.
@@ -15,10 +15,11 @@ use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{
     DeleteReminders, FireReminders, ListDroppedFirings, ListFirings, ListJobs,
 };
+use callboard_base::clock;
 use callboard_dapr::reminder::job;
 use callboard_handler::cursor::{decode_cursor, encode_cursor, invalid_cursor};
 use callboard_http::error::{ApiCode, ApiError};
-use callboard_machine::partition::{DroppedFiring, StoredReminder};
+use callboard_machine::partition::{ActorOp, DroppedFiring, StoredReminder};
 use callboard_raft::DueCursor;
 use callboard_types::{ActorKey, Timestamp};
 use callboard_util::human::rfc3339;
@@ -126,6 +127,7 @@ pub async fn jobs(admin: &ActorAdmin, request: ListJobs) -> Result<SchedulePage,
         find_reminders(admin, request.after.as_deref(), &filter, request.limit.0).await?;
     let rows = rows
         .iter()
+        .filter(|(_, _, job)| !request.parked || job.is_parked())
         .map(|(actor, name, job)| schedule_line(admin, actor, name, job))
         .collect();
     Ok(SchedulePage {
@@ -190,9 +192,10 @@ pub async fn delete(
     request: DeleteReminders,
 ) -> Result<ScheduleChanges, ApiError> {
     let filter = ScheduleFilter::for_deletion(&request)?.in_one_namespace(admin)?;
-    let FilteredRows { rows, more } = filter
+    let FilteredRows { mut rows, more } = filter
         .page(admin, request.after.as_deref(), DELETE_BATCH_SIZE)
         .await?;
+    rows.retain(|(_, _, reminder)| !request.parked || reminder.is_parked());
     Box::pin(delete_rows(&admin.actors, WriteSource::Node, &rows))
         .await
         .map_err(|error| ApiError::new(ApiCode::Unavailable, error.to_string()))?;
@@ -227,18 +230,18 @@ pub async fn fire(admin: &ActorAdmin, request: FireReminders) -> Result<Schedule
         }
         (join_all(firings).await, next)
     } else {
-        let FilteredRows { rows, more } = filter.page(admin, after, FIRE_BATCH_SIZE).await?;
+        let FilteredRows { mut rows, more } = filter.page(admin, after, FIRE_BATCH_SIZE).await?;
+        rows.retain(|(_, _, reminder)| !request.parked || reminder.is_parked());
+
         let mut firings = Vec::new();
         for (actor, name, reminder) in rows {
-            firings.push(fire_one(
-                admin,
-                ExtraFiring {
-                    actor,
-                    name,
-                    data: reminder.spec.data,
-                    step: None,
-                },
-            ));
+            let firing = ExtraFiring {
+                actor,
+                name,
+                data: reminder.spec.data,
+                step: None,
+            };
+            firings.push(fire_one(admin, firing, reminder.reminder_version));
         }
         (join_all(firings).await, more.as_ref().map(encode_position))
     };
@@ -283,25 +286,27 @@ async fn fire_again(admin: &ActorAdmin, firing: DroppedFiring) -> Result<(), Str
         missed: 0,
         should_deliver: true,
     });
-    fire_one(
-        admin,
-        ExtraFiring {
-            actor,
-            name,
-            data,
-            step,
-        },
-    )
-    .await
+    let firing = ExtraFiring {
+        actor,
+        name,
+        data,
+        step,
+    };
+    fire_one(admin, firing, reminder_version).await
 }
 
-async fn fire_one(admin: &ActorAdmin, firing: ExtraFiring) -> Result<(), String> {
+/// Fires a reminder of this version. If it was parked, a success ends it.
+async fn fire_one(admin: &ActorAdmin, firing: ExtraFiring, version: u64) -> Result<(), String> {
+    let (actor, name) = (firing.actor.clone(), firing.name.clone());
+    let occurrence = firing.step.map(|step| step.number);
     let subject = job::describe(&firing.actor, &firing.name);
     let response = Box::pin(admin.actors.fire(firing))
         .await
         .map_err(|error| format!("{subject}: {error}"))?;
     if response.status().is_success() {
-        return Ok(());
+        return Box::pin(end_if_parked(admin, &actor, name, version, occurrence))
+            .await
+            .map_err(|error| format!("{subject} has fired, but may still be parked: {error}"));
     }
 
     let text: String = String::from_utf8_lossy(response.body())
@@ -312,6 +317,33 @@ async fn fire_one(admin: &ActorAdmin, firing: ExtraFiring) -> Result<(), String>
         "{subject}: the app answered {} {text}",
         response.status().as_u16()
     ))
+}
+
+/// Ends a parked reminder whose last firing has now succeeded. `repeated` is the number of the
+/// dropped firing that was repeated, if any. The handler may have registered the reminder again.
+async fn end_if_parked(
+    admin: &ActorAdmin,
+    actor: &ActorKey,
+    name: String,
+    reminder_version: u64,
+    repeated: Option<u64>,
+) -> Result<(), Error> {
+    let reminder = match admin.actors.reminder(actor, &name).await {
+        Err(Error::ReminderNotFound(_)) => return Ok(()),
+        reminder => reminder?,
+    };
+    if !reminder.is_parked() || repeated.is_some_and(|number| number != reminder.pending_number()) {
+        return Ok(());
+    }
+
+    let ended = ActorOp::ReminderFired {
+        name,
+        reminder_version,
+        occurrence: reminder.occurrence,
+        next: None,
+        skipped: reminder.skipped,
+    };
+    admin.actors.write(actor, vec![ended], clock::wall()).await
 }
 
 /// Returns one page of dropped firings, the latest first, and the cursor of the next page.
@@ -390,7 +422,8 @@ pub(super) fn schedule_line(
         name: name.to_owned(),
         app: job::parse_app_id(&actor.actor_type).map(str::to_owned),
         due: rfc3339(reminder.due),
-        occurrence: reminder.number(),
+        parked: reminder.is_parked(),
+        occurrence: reminder.pending_number(),
         period: reminder.spec.period.clone(),
         repeats: reminder.spec.repeats,
         expires_at: reminder.spec.expires_at.map(rfc3339),

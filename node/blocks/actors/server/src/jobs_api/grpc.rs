@@ -15,7 +15,6 @@ use callboard_proto::dapr::runtime::{
     GetJobRequest, GetJobResponse, Job, ListJobsRequest, ListJobsResponse, ScheduleJobRequest,
     ScheduleJobResponse,
 };
-use callboard_types::FailurePolicy;
 use http::Response;
 
 use super::context::JobApi;
@@ -104,12 +103,9 @@ async fn list(api: &JobApi, _request: ListJobsRequest) -> Result<ListJobsRespons
 fn job_message((name, job): operations::NamedJob) -> Job {
     let repeats = operations::repeats(&job);
     let spec = job.spec;
-    let policy = match spec.policy {
-        FailurePolicy::Drop => Policy::Drop(JobFailurePolicyDrop {}),
-        FailurePolicy::Constant {
-            interval_micros,
-            max_retries,
-        } => {
+    let policy = match spec.policy.retries() {
+        None => Policy::Drop(JobFailurePolicyDrop {}),
+        Some((interval_micros, max_retries)) => {
             let interval = std::time::Duration::from_micros(interval_micros);
             Policy::Constant(JobFailurePolicyConstant {
                 interval: interval.try_into().ok(),

@@ -10,6 +10,9 @@
 //! all. A missing host, a quarantine (the app may still run an abandoned handler of the actor), a
 //! full mailbox or a change of owner uses up no attempt.
 //!
+//! Without a failure policy, the last occurrence of a schedule is not lost when it is dropped: the
+//! reminder stays, [parked](StoredReminder::is_parked).
+//!
 //! A reminder may choose to leave out missed firings. One [`FiringStep`] then covers several
 //! firings, and one commit ends them.
 //!
@@ -29,12 +32,14 @@ use callboard_actors_core::mailbox::RequestKind;
 use callboard_actors_core::missed::{FiringStep, MissedFirings, OverdueFiring};
 use callboard_app::jobs;
 use callboard_base::clock;
-use callboard_dapr::reminder::{AfterFailure, StoredSchedule, after_failure, job};
+use callboard_dapr::reminder::{
+    AfterFailure, StoredSchedule, after_failure, is_parked_on_failure, job,
+};
 use callboard_machine::partition::{ActorOp, HoldScope, StoredReminder};
 use callboard_raft::{OwnerLease, PartitionReplica};
 use callboard_telemetry::stats::response_status;
 use callboard_telemetry::traces::span::Span;
-use callboard_types::ActorKey;
+use callboard_types::{ActorKey, Timestamp};
 use callboard_util::Instant;
 use http::HeaderMap;
 use tokio::sync::OwnedSemaphorePermit;
@@ -105,24 +110,27 @@ impl ReminderRunner {
                 "missed firings: {}. The choice for them is `none`",
                 step.missed
             );
-            return self.conclude(&firing, &reminder, step, Some(reason)).await;
+            let op = outcome_op(
+                &firing,
+                step,
+                next_due(&firing, &reminder, step),
+                Some(reason),
+            );
+            return self.commit(&firing, op).await;
         }
 
         match self.call_app(&firing, &reminder, step, permit).await {
-            FiringResult::Handled(_response) => self.conclude(&firing, &reminder, step, None).await,
+            FiringResult::Handled(_response) => {
+                self.commit(&firing, fired_op(&firing, &reminder, step))
+                    .await
+            }
             FiringResult::Postponed => self.postpone(&firing),
             FiringResult::Unwanted => self.resolve(&firing),
             FiringResult::NoHost => self.park(&firing),
             FiringResult::Failed(reason) => {
                 self.handle_failure(&firing, &reminder, step, reason).await
             }
-            FiringResult::Permanent(reason) => {
-                tracing::warn!(
-                    actor = %firing.id.actor, why = reason,
-                    "a reminder's firing is dropped: the app says that it will never handle it"
-                );
-                self.conclude(&firing, &reminder, step, Some(reason)).await;
-            }
+            FiringResult::Permanent(reason) => self.give_up(&firing, &reminder, step, reason).await,
         }
     }
 
@@ -268,13 +276,7 @@ impl ReminderRunner {
                     .retry_at(firing, clock::wall().saturating_add(after));
                 self.scheduler.maintenance_wake.notify_one();
             }
-            AfterFailure::GiveUp => {
-                tracing::warn!(
-                    actor = %firing.id.actor, attempts = firing.attempt, why = reason,
-                    "a reminder's firing is dropped after its last attempt"
-                );
-                self.conclude(firing, reminder, step, Some(reason)).await;
-            }
+            AfterFailure::GiveUp => self.give_up(firing, reminder, step, reason).await,
         }
     }
 
@@ -353,7 +355,7 @@ impl ReminderRunner {
         ActorTurn {
             cause: None,
             is_still_needed: Some(Arc::new(move || scheduler.table().due.is_current(&current))),
-            fired_op: Some(Box::new(outcome_op(firing, reminder, step, None))),
+            fired_op: Some(Box::new(fired_op(firing, reminder, step))),
             // The firing waits without a deadline, and so keeps its position in the mailbox.
             // Otherwise a busy actor might never handle it.
             ..ActorTurn::new(
@@ -401,23 +403,27 @@ impl ReminderRunner {
         Ok(response)
     }
 
-    /// Commits the outcome of the occurrence. `dropped` says why it was dropped, if it was.
-    async fn conclude(
+    /// Drops an occurrence that has failed for `reason`, or parks its reminder.
+    async fn give_up(
         &self,
         firing: &ReminderFiring,
         reminder: &StoredReminder,
         step: FiringStep,
-        dropped: Option<String>,
+        reason: String,
     ) {
-        // A firing that was not delivered is left out by the user's own choice, so it is not
-        // reported as a problem.
-        if dropped.is_some() && step.should_deliver {
-            self.context
-                .tasks
-                .problems()
-                .record(reminders_dropped(&firing.id.actor), 1);
+        let subject = job::describe(&firing.id.actor, &firing.id.name);
+        let attempts = firing.attempt;
+        let mut next = next_due(firing, reminder, step);
+
+        if is_parked_on_failure(reminder.spec.policy, next.is_none()) {
+            tracing::warn!(attempts, why = reason, "{subject} is parked");
+            next = Some(StoredReminder::PARKED);
+        } else {
+            tracing::warn!(attempts, why = reason, "a firing of {subject} is dropped");
+            let problems = self.context.tasks.problems();
+            problems.record(reminders_dropped(&firing.id.actor), 1);
         }
-        self.commit(firing, outcome_op(firing, reminder, step, dropped))
+        self.commit(firing, outcome_op(firing, step, next, Some(reason)))
             .await;
     }
 
@@ -476,15 +482,27 @@ impl ReminderRunner {
     }
 }
 
-/// Builds the operation that ends the occurrence. `dropped` says why it was dropped, if it was.
-fn outcome_op(
+/// When the occurrence after this step is due, if the schedule has one.
+fn next_due(
     firing: &ReminderFiring,
     reminder: &StoredReminder,
     step: FiringStep,
+) -> Option<Timestamp> {
+    parse_schedule(&firing.id.actor, reminder)?.next(step.due, step.number)
+}
+
+/// Builds the operation that ends an occurrence that the app has handled.
+fn fired_op(firing: &ReminderFiring, reminder: &StoredReminder, step: FiringStep) -> ActorOp {
+    outcome_op(firing, step, next_due(firing, reminder, step), None)
+}
+
+/// Builds the operation that ends the occurrence. `dropped` says why it was dropped, if it was.
+fn outcome_op(
+    firing: &ReminderFiring,
+    step: FiringStep,
+    next: Option<Timestamp>,
     dropped: Option<String>,
 ) -> ActorOp {
-    let next = parse_schedule(&firing.id.actor, reminder)
-        .and_then(|schedule| schedule.next(step.due, step.number));
     let skipped = step.number.saturating_sub(firing.occurrence);
     let name = firing.id.name.to_string();
     let ReminderFiring {

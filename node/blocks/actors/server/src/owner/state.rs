@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use callboard_actors_core::fence::HostLeases;
 use callboard_actors_core::mailbox::ActivationSummary;
-use callboard_raft::{OwnerLease, PartitionReplica};
+use callboard_machine::partition::StoredReminder;
+use callboard_raft::{DueCursor, DueReminder, OwnerLease, PartitionReplica};
 use callboard_types::{ActorKey, Epoch, PartitionId};
 use callboard_util::Instant;
 
@@ -166,6 +167,26 @@ impl OwnerState {
     /// The types that have a due reminder or job in the partition, and no host.
     pub(crate) fn parked_types(&self) -> Vec<TypeKey> {
         self.scheduler.table().parked.keys().cloned().collect()
+    }
+
+    /// Returns the actor of one parked reminder or job of the partition, if there is any.
+    pub(crate) async fn find_parked_reminder(&self) -> Option<ActorKey> {
+        let before_parked = DueCursor {
+            due: StoredReminder::PARKED,
+            actor: ActorKey::new("", "", ""),
+            name: String::new(),
+        };
+        let found = self.reads.scan(move |reader| {
+            let Some(DueReminder { cursor, .. }) = reader.scan_due(Some(&before_parked), 1)?.pop()
+            else {
+                return Ok(None);
+            };
+            let reminder = reader.reminder(&cursor.actor, &cursor.name)?;
+            Ok(reminder
+                .filter(StoredReminder::is_parked)
+                .map(|_| cursor.actor))
+        });
+        found.await.ok()?
     }
 
     /// How many actors of the partition are active.

@@ -48,6 +48,10 @@ pub async fn state(
     role: Option<OperatorRole>,
 ) -> Result<StateResponse, ApiError> {
     if let Some(prefix) = request.prefix.as_deref() {
+        if request.actor_type.is_some() || request.id.is_some() {
+            let message = "type and id go with key; in a prefix, write app||type||id||";
+            return Err(ApiError::bad_request(message));
+        }
         return state_lines(node, prefix, &request, role).await;
     }
 

@@ -354,10 +354,9 @@ fn policy_from_proto(policy: Option<DaprPolicyProto>) -> FailurePolicy {
             ..
         }) => {
             let micros = interval.map_or(0, |interval| to_micros(interval.seconds, interval.nanos));
-            FailurePolicy::Constant {
-                interval_micros: u64::try_from(micros).unwrap_or(0),
-                max_retries,
-            }
+            // Dapr stores its default for a request without a policy.
+            let is_chosen = false;
+            FailurePolicy::from_stored(u64::try_from(micros).unwrap_or(0), max_retries, is_chosen)
         }
         Some(DaprPolicyProto {
             one_attempt: Some(_),

@@ -83,6 +83,9 @@ impl ScheduleFilter {
             occurrence,
             ..
         } = request.clone();
+        if dropped && request.parked {
+            return Err(ApiError::bad_request("give dropped or parked, not both"));
+        }
         if occurrence.is_some() && !dropped {
             return Err(ApiError::bad_request("occurrence needs dropped=true"));
         }
