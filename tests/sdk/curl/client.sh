@@ -69,7 +69,7 @@ call frodo startTimer >/dev/null
 until_true 15 "two ticks of a timer" noted "timer frodo tock" 2
 call frodo stopTimer >/dev/null
 
-status=$(curl --silent --output /dev/null --write-out '%{http_code}' --max-time 30 --request PUT "$node/actors/Hobbit/frodo/method/fail")
+status=$(curl --silent --output /dev/null --write-out '%{http_code}' --max-time 30 --request PUT "$node/actors/Hobbit/gollum/method/fail")
 same "$status" 500 "an error in a method"
 
 until_true 20 "an idle actor is deactivated" noted "deactivate frodo" 1

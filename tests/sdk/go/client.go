@@ -135,7 +135,7 @@ func client(app, host, caller string) {
 	c.call("frodo", "stopTimer", "")
 
 	// Over a stream, the Python package returns errors as normal answers.
-	if _, err := c.ask("frodo", "fail", ""); err == nil && host != "stream" {
+	if _, err := c.ask("gollum", "fail", ""); err == nil && host != "stream" {
 		fmt.Println("a method that fails succeeded")
 		os.Exit(1)
 	}

@@ -97,7 +97,7 @@ async function main() {
   await frodo.stopTimer();
 
   // Over a stream, the Python package returns errors as normal answers.
-  if (host !== "stream") await assert.rejects(frodo.fail());
+  if (host !== "stream") await assert.rejects(builder.build(new ActorId("gollum")).fail());
   console.log("ok: an error in a method");
 
   const metadata = await client.metadata.get();

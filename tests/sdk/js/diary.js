@@ -7,10 +7,19 @@ let release;
 const released = new Promise((resolve) => (release = resolve));
 
 class Hobbit extends AbstractActor {
+  async onActivate() {
+    if (this.getActorId().getId() === "broken") {
+      throw new Error("this actor cannot be activated");
+    }
+  }
   async note(entry) {
     const state = this.getStateManager();
     const [, before] = await state.tryGetState("notes");
     const notes = (before || []).concat([entry]);
+    if (entry === "fail") {
+      await state.setState("notes", notes);
+      throw new Error("this entry is not allowed");
+    }
     const handler = { is: "waiting" };
     if (entry === "slow") {
       stalled.push(handler);

@@ -71,10 +71,15 @@ async function* loop(ctx, number) {
   ctx.continueAsNew(yield ctx.callActivity(double, number), false);
 }
 
+async function* guid(ctx) {
+  yield ctx.callActivity(double, 1);
+  return ctx.newGuid();
+}
+
 async function main() {
   const runtime = new WorkflowRuntime();
   [double, flaky, book, cancel].forEach((activity) => runtime.registerActivity(activity));
-  [chain, fanOut, timer, event, parent, retry, compensation, loop].forEach((workflow) => runtime.registerWorkflow(workflow));
+  [chain, fanOut, timer, event, parent, retry, compensation, loop, guid].forEach((workflow) => runtime.registerWorkflow(workflow));
   await runtime.start();
 
   const client = new DaprWorkflowClient();
@@ -90,6 +95,14 @@ async function main() {
   await run("retry", retry, 5);
   await run("compensation", compensation, "boat");
   await run("loop", loop, 1);
+
+  // The SDK derives them from the instance only if the runtime reports Dapr 1.19.
+  const guids = new Set();
+  for (const instance of ["order-17", "order-18", "user-9"]) {
+    await client.scheduleNewWorkflow(guid, null, instance);
+    guids.add((await client.waitForWorkflowCompletion(instance, true, 120)).serializedOutput);
+  }
+  assert.equal(guids.size, 3);
 
   for (const instance of ["event", "terminated", "after-stop", "after-kill"]) {
     await client.scheduleNewWorkflow(event, null, instance);

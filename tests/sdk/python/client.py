@@ -135,7 +135,7 @@ async def main():
             same(await frodo.comeBack([5]), {'way': ['there'] * 5 + ['home']}, 'a call chain that comes back to its actor')
 
         try:
-            answer = await frodo.fail()
+            answer = await hobbit('gollum').fail()
             # Over a stream, the package returns errors as normal answers.
             if HOST != 'stream':
                 raise SystemExit('a method that raises succeeded')

@@ -21,10 +21,16 @@ class DiaryInterface(ActorInterface):
 
 
 class Hobbit(Actor, DiaryInterface):
+    async def _on_activate(self):
+        if self.id.id == 'broken':
+            raise ValueError('this actor cannot be activated')
     async def note(self, arguments):
         [entry] = arguments
         _, notes = await self._state_manager.try_get_state('notes')
         notes = (notes or []) + [entry]
+        if entry == 'fail':
+            await self._state_manager.set_state('notes', notes)
+            raise ValueError('this entry is not allowed')
         handler = {'is': 'waiting'}
         if entry == 'slow':
             STALLED.append(handler)

@@ -4,15 +4,16 @@
 //! The app holds the request of a slow turn, and the test sends that handler's writes.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use callboard_tests::app::{App, Reply};
 use callboard_tests::cluster::Cluster;
 use callboard_tests::events::subscribed;
 use callboard_tests::grpc::{self, runtime};
-use callboard_tests::http::{TestRequest, TestResponse};
+use callboard_tests::http::{TestRequest, TestResponse, request};
 use callboard_tests::node::{Node, Setup};
-use callboard_tests::wait::{Gate, TIMEOUT, eventually, stays};
+use callboard_tests::wait::{Gate, TIMEOUT, busy, eventually, stays};
 use serde_json::{Value, json};
 
 use super::CAT;
@@ -22,6 +23,7 @@ const SLOW: &str = "/actors/cat/felix/method/slow";
 const OTHER_TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00";
 /// No quarantine ends by its time during a test.
 const LONG_TIMEOUT: &str = "--orphan-timeout=1h";
+const ACTIVATION_ID: &str = "dapr-actor-activation-id";
 const QUARANTINED: &str = "--orphan-timeout";
 const CUT_OFF: &str = "belongs to a turn that was cut off";
 
@@ -176,16 +178,17 @@ async fn the_context_of_a_cut_off_turn_is_refused_after_the_timeout_and_after_la
         .args(&["--orphan-timeout=1s", "--commit-at-turn-end=cat"])
         .ready()
         .await;
+    node.call(CAT, "felix", "stroke").await.expect(200);
+    save(&node, "felix", "fish", None).await.expect_empty();
     let turn = stall(&node, &app).await;
     for _restart in 0..2 {
         node.restart_ready().await;
         node.call(CAT, "felix", "stroke").await.expect(200);
-        save(&node, "felix", "fish", Some(OTHER_TRACE))
-            .await
-            .expect_empty();
+        let other = save(&node, "felix", "milk", Some(OTHER_TRACE)).await;
+        other.expect_error(400, "ERR_ACTOR_INSTANCE_MISSING", "outside of any turn");
         expect_refused(&node, Some(&turn), CUT_OFF).await;
     }
-    assert_eq!(app.calls_to(FELIX)[0].method, "DELETE");
+    assert!(app.count_with_method("DELETE", FELIX) > 0);
     for request in [meal(&node), node.delete(&format!("/v1.0{FELIX}"))] {
         let response = send(request, Some(&turn)).await;
         assert!(response.text().contains(CUT_OFF), "{response:?}");
@@ -301,42 +304,139 @@ async fn a_quarantined_actor_runs_at_another_host_and_waits_when_that_has_left()
     assert_eq!(cluster.app(first).count(FELIX), 0);
 }
 
+/// The server of the only app responds in place of a handler, at once or after a time.
 #[tokio::test]
-async fn a_handler_that_its_server_has_given_up_cannot_write_between_turns_and_is_listed_in_one() {
-    let app = App::hosting(&[CAT]).await;
+async fn a_handler_that_its_server_has_given_up_is_an_orphan() {
+    let mut app = App::hosting(&[CAT]).await;
     let node = Setup::default().app(&app).arg(LONG_TIMEOUT).ready().await;
-    app.on("/actors/cat/tom/method/time-out", async |_| {
-        Reply::hang_up()
-    });
     app.on(&format!("{FELIX}/method/time-out"), async |_| {
         Reply::status(504)
+    });
+    app.on("/actors/cat/tom/method/time-out", async |_| {
+        busy(Duration::from_millis(1_100)).await;
+        Reply::hang_up()
     });
     app.on("/actors/cat/luna/method/time-out", async |_| {
         Reply::status(500)
     });
-    for id in ["tom", "felix", "luna"] {
+    for id in ["felix", "tom", "luna"] {
         node.call(CAT, id, "time-out").await.expect(500);
-        node.call(CAT, id, "stroke").await.expect(200);
-        let failed = app
-            .calls_to(&format!("/actors/cat/{id}/method/time-out"))
-            .remove(0);
-        let late = save(&node, id, "slow", failed.header("traceparent")).await;
-        late.expect_error(400, "ERR_ACTOR_INSTANCE_MISSING", CUT_OFF);
     }
-    for id in ["tom", "felix"] {
-        save(&node, id, "slow", None).await.expect_error(
-            400,
-            "ERR_ACTOR_INSTANCE_MISSING",
-            "outside of any turn",
-        );
+
+    for id in ["felix", "tom"] {
+        let late = save(&node, id, "slow", None).await;
+        late.expect_error(400, "ERR_ACTOR_INSTANCE_MISSING", QUARANTINED);
     }
+    node.call(CAT, "luna", "stroke").await.expect(200);
     save(&node, "luna", "fish", None).await.expect_empty();
-    let turn = stall(&node, &app).await;
-    save(&node, "felix", "fish", Some(&turn))
-        .await
-        .expect_empty();
-    save(&node, "felix", "milk", None).await.expect_empty();
-    assert_eq!(problem(&node, "writes-in-doubt").await["count"], 1);
+
+    let waiting = tokio::spawn(node.post(&format!("/v1.0{FELIX}/method/stroke")).send());
+    problem(&node, "actors-quarantined").await;
+    assert_eq!(app.count(&format!("{FELIX}/method/stroke")), 0);
+    app.die().await;
+    node.wait_log("the app's process has ended", TIMEOUT).await;
+    app.start_again().await;
+    waiting.await.expect("no panic").expect(200);
+}
+
+#[tokio::test]
+async fn after_its_quarantine_an_actor_avoids_the_app_of_its_orphan_while_that_lives() {
+    let cats = json!({"entities": [CAT]});
+    let mut cluster = Cluster::from_members(&[(&["--orphan-timeout=0s"], cats.clone())]).await;
+    stall(cluster.node(0), cluster.app(0)).await;
+    cluster.node_mut(0).restart_ready().await;
+
+    // The only host takes the actor, but accepts its writes only during turns.
+    let (node, app) = (cluster.node(0), cluster.app(0));
+    node.call(CAT, "felix", "who").await.expect(200);
+    let late = save(node, "felix", "slow", None).await;
+    late.expect_error(400, "ERR_ACTOR_INSTANCE_MISSING", "outside of any turn");
+    let gate = Arc::new(Gate::closed());
+    app.hold_at(SLOW, &gate);
+    let turn = tokio::spawn(node.post(&format!("/v1.0{SLOW}")).send());
+    app.wait_for(1, SLOW, TIMEOUT).await;
+    save(node, "felix", "milk", None).await.expect_empty();
+    assert_eq!(problem(node, "writes-in-doubt").await["count"], 1);
+    gate.open();
+    turn.await.expect("no panic").expect(200);
+
+    // Each failed turn ends the activation, so the owner chooses a host again.
+    let second = cluster.join_with_args(&["--role=gateway"], cats).await;
+    for index in [0, second] {
+        let failing = format!("{FELIX}/method/fail");
+        cluster.app(index).respond_with(&failing, 500, "");
+    }
+    cluster.node_mut(0).restart_ready().await;
+    cluster.wait_settled().await;
+    for _ in 0..10 {
+        let node = cluster.node(0);
+        node.call(CAT, "felix", "fail").await.expect(500);
+        let host = node.call(CAT, "felix", "who").await.expect(200).text();
+        assert_eq!(host, second.to_string());
+    }
+}
+
+/// Each failure deactivates the actor, and each activation sets the schedule again.
+#[tokio::test]
+async fn a_failing_schedule_that_the_activation_sets_again_does_not_fire_in_a_loop() {
+    let app = App::hosting(&[CAT]).await;
+    let node = Setup::default().app(&app).ready().await;
+    let endpoint = node.http();
+    for (id, kind, callback) in [("felix", "reminders", "remind"), ("tom", "timers", "timer")] {
+        let set = move || {
+            let path = format!("/v1.0/actors/cat/{id}/{kind}/feed");
+            request(endpoint, "POST", &path).json(&json!({"dueTime": "0s", "period": "1h"}))
+        };
+        let callback = format!("/actors/cat/{id}/method/{callback}/feed");
+        app.on(&callback, move |_| async move {
+            set().send().await.expect_empty();
+            Reply::status(500)
+        });
+
+        node.call(CAT, id, "stroke").await.expect(200);
+        let begun = std::time::Instant::now();
+        set().send().await.expect_empty();
+        app.wait_for(3, &callback, TIMEOUT).await;
+        assert!(begun.elapsed() >= Duration::from_secs(1), "{kind}");
+    }
+}
+
+#[tokio::test]
+async fn after_a_failed_turn_the_app_gets_the_actor_again_only_once_it_has_dropped_the_object() {
+    let app = App::hosting(&[CAT]).await;
+    let node = Setup::default().app(&app).ready().await;
+    let deletions = Arc::new(AtomicUsize::new(0));
+    let of_app = deletions.clone();
+    app.on(FELIX, move |call| {
+        let status = match (call.method.as_str(), call.path.ends_with("/fail")) {
+            ("DELETE", _) => [429, 500, 200][of_app.fetch_add(1, Ordering::SeqCst).min(2)],
+            (_, true) => 500,
+            (_, false) => 200,
+        };
+        let deletions = of_app.load(Ordering::SeqCst);
+        async move { Reply::status(status).body(deletions.to_string()) }
+    });
+
+    let forged = node.post(&format!("/v1.0{FELIX}/method/purr"));
+    let forged = forged.header(ACTIVATION_ID, "forged").send().await;
+    assert_eq!(forged.expect(200).text(), "0");
+    node.call(CAT, "felix", "fail").await.expect(500);
+    assert_eq!(
+        node.call(CAT, "felix", "purr").await.expect(200).text(),
+        "3"
+    );
+    node.remind(CAT, "felix", "r", json!({"dueTime": "0s"}))
+        .await;
+    let methods = format!("{FELIX}/method/");
+    let turns = app.wait_for(4, &methods, TIMEOUT).await;
+
+    let ids = turns
+        .iter()
+        .map(|turn| turn.header(ACTIVATION_ID).expect("an id"));
+    let [first, failed, next, reminder] = Vec::from_iter(ids)[..] else {
+        panic!("four turns");
+    };
+    assert!(first != "forged" && first == failed && failed != next && next == reminder);
 }
 
 #[tokio::test]
@@ -372,7 +472,7 @@ async fn changes_of_reminders_without_a_context_are_reported_after_the_node_has_
 
 /// The owner is on another node than the app.
 #[tokio::test]
-async fn a_failed_turn_keeps_the_reminder_of_another_trace_and_lists_one_without_a_context() {
+async fn a_failed_turn_of_an_event_loses_only_the_reminder_that_has_its_context() {
     let cluster = Cluster::from_members(&[(&["--role=storage"], json!({}))]).await;
     let app = App::hosting(&[CAT]).await;
     let join = format!("--join={}", cluster.node(0).peer());
@@ -394,7 +494,7 @@ async fn a_failed_turn_keeps_the_reminder_of_another_trace_and_lists_one_without
     let reminders = [
         ("its-own", turn.header("traceparent"), 404),
         ("other", Some(OTHER_TRACE), 200),
-        ("plain", None, 404),
+        ("plain", None, 200),
     ];
     for (name, context, _) in reminders {
         remind(&node, name, context).await.expect_empty();
@@ -404,7 +504,7 @@ async fn a_failed_turn_keeps_the_reminder_of_another_trace_and_lists_one_without
         .expect_empty();
     gate.let_through(1);
 
-    assert_eq!(dropped_reminders(&node).await, ["plain"]);
+    assert_eq!(problem(&node, "writes-discarded").await["count"], 1);
     for (name, _, status) in reminders {
         node.get(&format!("/v1.0{FELIX}/reminders/{name}"))
             .send()
@@ -412,13 +512,6 @@ async fn a_failed_turn_keeps_the_reminder_of_another_trace_and_lists_one_without
             .expect(status);
     }
     assert_eq!(node.stored_state(CAT, "felix", "food").await, None);
-    cluster
-        .node(0)
-        .wait_log("registered during a turn that has failed", TIMEOUT)
-        .await;
-    for kind in ["reminders-dropped", "writes-discarded"] {
-        assert_eq!(problem(&node, kind).await["count"], 1, "{kind}");
-    }
 }
 
 #[tokio::test]

@@ -149,6 +149,34 @@ async fn no_acknowledged_turn_is_lost_when_three_nodes_restart_beside_slow_pytho
     overtake(&hosts, &ids, "--orphan-timeout").await;
 }
 
+#[tokio::test]
+#[ignore = "needs Python and Node.js packages: run by `make sdk`"]
+async fn what_a_failed_method_has_set_is_forgotten() {
+    let gated = || Setup::new(APP).arg("--commit-at-turn-end=Hobbit");
+    for (kit, setup) in [
+        (Kit::Python, Setup::new(APP)),
+        (Kit::Python, gated()),
+        (Kit::Js, Setup::new(APP)),
+    ] {
+        let host = DiaryHost::start(kit, setup, "").await;
+        let node = &host.node;
+        // The SDK has no instance of this actor, and its deactivation must not crash the app.
+        for _ in 0..2 {
+            note(node, "broken", 0).send().await.expect(500);
+        }
+
+        let malformed = note(node, "sam", 0).body("{").send().await;
+        assert!(malformed.status >= 400);
+        note(node, "sam", 0).send().await.expect(200);
+
+        note(node, "frodo", "fail").send().await.expect(500);
+        note(node, "frodo", 0).send().await.expect(200);
+        note(node, "frodo", "fail").send().await.expect(500);
+        let notes = note(node, "frodo", 1).send().await.expect(200).json();
+        assert_eq!(notes, json!({"notes": [0, 1]}), "{kit:?}");
+    }
+}
+
 /// `make sdk-all` makes 10,000 increments.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Python packages: run by `make sdk`"]

@@ -297,7 +297,7 @@ impl Config {
 /// The namespace of a node whose environment has no `NAMESPACE`.
 pub const DEFAULT_NAMESPACE: &str = "default";
 /// The Dapr version whose interface a node implements. Dapr's SDKs, launchers and editors query it.
-pub const DAPR_VERSION: &str = "1.16.0";
+pub const DAPR_VERSION: &str = "1.19.0";
 /// The app id that the HTTP ingress of a node uses when it calls apps.
 pub const INGRESS_APP: &str = "ingress";
 /// The beginning of every value of `--join-token`.

@@ -2,7 +2,8 @@
 //!
 //! Six SDKs and many users write this document, so the parser is tolerant: it ignores unknown
 //! members and the case of keys, `null` and `""` mean "not given", `entities` may be null (Go
-//! without actors), Java spells `drainBalancedActors`. The rules are Dapr's:
+//! without actors), Java spells `drainBalancedActors`, and Go's `drainRebalancedActors: false` is
+//! not given if both timeouts are `""`. The other rules are Dapr's:
 //!
 //! | member | default | per-type block (`entitiesConfig`) |
 //! |---|---|---|
@@ -239,11 +240,14 @@ impl ConfigDocument {
             None => fields.bool("drainBalancedActors")?,
             some => some,
         };
+        // The Go SDK sends the zero value of each setting that its user has not set.
+        let is_empty = |field| Ok::<_, json::Error>(fields.string(field)?.as_deref() == Some(""));
+        let is_unset = is_empty(IDLE_FIELD)? && is_empty(DRAIN_FIELD)?;
 
         Ok(Self {
             entities: fields.strings("entities")?,
             settings: TypeSettings::parse(&fields)?,
-            drain_rebalanced: drain_rebalanced.unwrap_or(true),
+            drain_rebalanced: is_unset || drain_rebalanced.unwrap_or(true),
             blocks: fields
                 .objects("entitiesConfig")?
                 .into_iter()

@@ -271,17 +271,17 @@ fn daprd_ignores_words_that_are_no_flags() {
 #[test]
 fn dapr_and_daprd_print_daprs_version() {
     for (line, program, expected) in [
-        ("daprd --version", ProgramName::Daprd, "1.16.0\n"),
-        ("daprd -version", ProgramName::Daprd, "1.16.0\n"),
+        ("daprd --version", ProgramName::Daprd, "1.19.0\n"),
+        ("daprd -version", ProgramName::Daprd, "1.19.0\n"),
         (
             "dapr --version",
             ProgramName::Dapr,
-            "CLI version: 1.16.0 \nRuntime version: 1.16.0\n",
+            "CLI version: 1.19.0 \nRuntime version: 1.19.0\n",
         ),
         (
             "dapr version",
             ProgramName::Dapr,
-            "CLI version: 1.16.0 \nRuntime version: 1.16.0\n",
+            "CLI version: 1.19.0 \nRuntime version: 1.19.0\n",
         ),
     ] {
         let Ok(CliAction::Print(text)) = parse(&argv(line), program) else {

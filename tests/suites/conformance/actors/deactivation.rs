@@ -103,26 +103,6 @@ async fn at_exit_every_active_actor_gets_one_delete_and_no_other_does() {
     assert_eq!(app.count_with_method("DELETE", "/actors/"), 3);
 }
 
-/// dapr.md 4.2, 3.3: any answer to DELETE ends the actor.
-#[tokio::test]
-async fn a_delete_the_app_refuses_still_ends_the_activation() {
-    let app = App::configured(json!({"entities": [CAT], "actorIdleTimeout": "500ms"})).await;
-    let node = Setup::default().app(&app).ready().await;
-    app.on("/actors/cat/a", async |call| {
-        callboard_tests::app::Reply::status(if call.method == "DELETE" { 500 } else { 200 })
-    });
-    node.call(CAT, "a", "foo").await.expect(200);
-    eventually(TIMEOUT, "the DELETE is sent", async || {
-        (app.count_with_method("DELETE", "/actors/cat/a") == 1).then_some(())
-    })
-    .await;
-    eventually(TIMEOUT, "nothing is active", async || {
-        (node.active_actors(CAT).await == 0).then_some(())
-    })
-    .await;
-    node.call(CAT, "a", "foo").await.expect(200);
-}
-
 /// DESIGN 2.4: a turn ends when the app's response is complete, after any time.
 #[tokio::test]
 async fn a_turn_longer_than_the_idle_timeout_runs_to_its_end() {

@@ -20,6 +20,10 @@ use callboard_util::Instant;
 
 use crate::carried_state::CarryPlan;
 
+/// How long a reminder or timer waits that was set again during its own failed turn. The failure
+/// ends the activation, and the next one may set it once more, so it could fire in a tight loop.
+pub const REPLACEMENT_DELAY: Duration = Duration::from_secs(1);
+
 /// Why an activation ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum EndReason {
@@ -35,6 +39,8 @@ pub enum EndReason {
     Shutdown,
     /// The activation moves to another host.
     Moved,
+    /// A turn has failed: the app's instance may keep changes that it has not saved.
+    TurnFailed,
     /// The host or its app was lost while a turn ran.
     HostLost,
     /// The outcome of a write is unknown, or writes that were buffered for the end of a turn are
@@ -58,6 +64,7 @@ impl EndReason {
             | EndReason::Requested
             | EndReason::AppGone
             | EndReason::Shutdown
+            | EndReason::TurnFailed
             | EndReason::HostLost
             | EndReason::WriteUnknown
             | EndReason::WriteFenced
@@ -77,6 +84,7 @@ impl EndReason {
             | EndReason::AppGone
             | EndReason::Shutdown
             | EndReason::Moved
+            | EndReason::TurnFailed
             | EndReason::HostLost
             | EndReason::WriteUnknown
             | EndReason::Crowded => false,
@@ -91,6 +99,8 @@ pub(crate) struct ActivationLife {
     pub number: Activation,
     /// The node that hosts it. `None` until the server has chosen one for the first turn.
     pub host: Option<NodeId>,
+    /// Whether it stays at its host when activations are rebalanced.
+    pub is_pinned: bool,
     /// Whether a request for this activation may have reached the app.
     pub opened: bool,
     /// Whether further writes are refused, because the instance is gone, has lost buffered writes,
@@ -112,6 +122,7 @@ impl ActivationLife {
         Self {
             number,
             host: None,
+            is_pinned: false,
             opened: false,
             closed: false,
             last_start: now,

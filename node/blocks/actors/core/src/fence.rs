@@ -17,8 +17,8 @@
 //!
 //! A *sealed* instance gets no other turn: its running turns end, then the app gets a `DELETE`. The
 //! fence seals an instance that is *in doubt*, which means that its state may be outdated: after a
-//! higher token, a lapsed session, a superseded epoch or an unanswered `DELETE`, or if an earlier
-//! process of this node opened it. Only a response to `DELETE` ends the doubt, or proof that the
+//! higher token, a lapsed session, a superseded epoch or a failed `DELETE`, or if an earlier
+//! process of this node opened it. Only a successful `DELETE` ends the doubt, or proof that the
 //! app's process is gone ([`ActivationFence::on_app_gone`]).
 //!
 //! A turn that began before the doubt may still write and make calls of its own reentrancy chain,
@@ -266,7 +266,7 @@ impl ActivationFence {
             .is_some_and(|slot| self.instances[slot].state.removal() == Some(removal))
     }
 
-    /// Records the result of a removal. Without a response the instance stays sealed, and the next
+    /// Records the result of a removal. Unless the instance is gone, it stays sealed, and the next
     /// dispatch tries to remove it again.
     pub fn finish_removal(
         &mut self,
@@ -283,7 +283,7 @@ impl ActivationFence {
 
         match response {
             DeleteResponse::Received => self.drop_instance(slot),
-            DeleteResponse::Missing => self.leave_sealed(slot),
+            DeleteResponse::Refused | DeleteResponse::Missing => self.leave_sealed(slot),
         }
     }
 
@@ -825,6 +825,7 @@ impl ActivationFence {
 
         TurnPass {
             serial: self.serial,
+            instance: instance.number,
         }
     }
 

@@ -2,15 +2,16 @@
 //!
 //! A write names only its actor, and the [`fence`](super::fence) gives it the token of the actor's
 //! current instance. This is correct as long as the host sees every handler finish. It cannot see
-//! an *orphan* finish: a handler whose request the node has abandoned, usually because the node's
-//! process exited. An orphan's write would be attributed to a later turn.
+//! an *orphan* finish: a handler whose request the node or the app's server has abandoned. An
+//! orphan's write would be attributed to a later turn.
 //!
 //! ```text
 //!   Running --the app responds--> (forgotten)
-//!      |---the app responds after a move has cut the turn off-----------------------> CutOff
-//!      |---the node exits or gives up---> Orphan --------timeout, or the app exits--> CutOff
-//!      |---the app's server gives up----> Disconnected --timeout, or the app exits--> Failed
-//!      \---the app responds with an error-------------------------------------------> Failed
+//!      |---the app responds after a move has cut the turn off--------------------------> CutOff
+//!      |---the node exits, or either side gives up--> Orphan --the app exits-----------> CutOff
+//!      |                                                 | timeout
+//!      |---the handler has probably crashed---------> Suspect --the app exits, timeout-> Failed
+//!      \---the app responds with an error----------------------------------------------> Failed
 //! ```
 //!
 //! Three rules prevent such writes:
@@ -19,10 +20,8 @@
 //!   write its state.
 //! - A write or a publish is always refused if its context names a turn of the same actor that was
 //!   cut off.
-//! - An actor with a *disconnected* handler still gets turns, but may write its state only during
-//!   them. A handler is disconnected when the app's server closes the connection, or responds with
-//!   a status such as 504. Servers do that for both slow and crashed handlers, so a quarantine
-//!   would turn every crash into an outage.
+//! - After the quarantine, the handler is a *suspect* as long as the app's process lives. Its actor
+//!   runs in that app only if no other can host it, and may write its state only during turns.
 //!
 //! A turn is *cut off* when the node stops waiting for it, and *gated* if the owner buffers its
 //! writes and events until it ends. Its *mark* is the part of the trace context that identifies it.
@@ -42,7 +41,7 @@ use super::deadlock::TurnMark;
 /// The number of cut-off turns that the table remembers before it forgets the oldest ones.
 ///
 /// Orphans do not count. Failed turns have a separate quota of the same size: they are frequent,
-/// and must not push the others out.
+/// and must not push the others out. So have suspects.
 const MAX_CUT_OFF: usize = 16_384;
 /// The number of cut-off turns remembered per actor. Each turn and each write of the actor scans
 /// all of them.
@@ -113,11 +112,10 @@ impl AppMoment {
 pub enum HandlerState {
     /// The host waits for its response.
     Running,
-    /// The handler may still run until this time, in this process.
+    /// The handler may still run in this process. Its actor is quarantined until this time.
     Orphan(AppMoment),
-    /// The app's server has abandoned the handler. It has crashed, or may run until this time, in
-    /// this process.
-    Disconnected(AppMoment),
+    /// The handler has probably ended, but may run until this time, in this process.
+    Suspect(AppMoment),
     /// The handler has ended, or is assumed to have ended. Its context is not valid any more.
     CutOff,
     /// The handler has ended as in `CutOff`, but the app ended the turn, not the node.
@@ -145,8 +143,13 @@ impl AppHandler {
         matches!(self.state, HandlerState::Orphan(until) if now.is_before(until))
     }
 
-    fn is_disconnected(&self, now: AppMoment) -> bool {
-        matches!(self.state, HandlerState::Disconnected(until) if now.is_before(until))
+    /// Whether the handler may run although the host does not wait for it.
+    fn may_run(&self, now: AppMoment) -> bool {
+        match self.state {
+            HandlerState::Orphan(until) => now.process <= until.process,
+            HandlerState::Suspect(until) => now.is_before(until),
+            HandlerState::Running | HandlerState::CutOff | HandlerState::Failed => false,
+        }
     }
 
     fn is_running(&self) -> bool {
@@ -184,12 +187,12 @@ pub enum OrphanWrite {
     /// The actor is quarantined.
     #[error("this app may still run a handler of the actor that was cut off; see --orphan-timeout")]
     Quarantined,
-    /// The actor has a disconnected handler, and no turn.
+    /// The actor has a suspect, and no turn.
     #[error(
-        "the app has given up a handler of the actor, and this write is outside of any turn; see \
-         --orphan-timeout"
+        "this app may still run an abandoned handler of the actor, and the write is outside of any \
+         turn; call a method of the actor instead, or restart the app"
     )]
-    Disconnected,
+    BetweenTurns,
 }
 
 /// The handlers of one app. Each keeps its slot, a small number, until the table forgets it.
@@ -200,7 +203,7 @@ pub struct HandlerTable {
     /// The turns whose publishes are not simply sent: `Some(actor)` for a running gated turn, whose
     /// events commit with it, and `None` for a turn that may not publish at all.
     by_mark: BTreeMap<TurnMark, Option<ActorKey>>,
-    /// The slots of orphaned and disconnected handlers.
+    /// The slots of orphans and suspects.
     orphans: BTreeSet<usize>,
     /// The slots of cut-off handlers, oldest first.
     cut_off: VecDeque<usize>,
@@ -259,18 +262,16 @@ impl HandlerTable {
     }
 
     /// Moves a handler that the host has stopped waiting for to `state`.
-    pub fn set_state(&mut self, slot: usize, state: HandlerState) {
+    pub fn set_state(&mut self, slot: usize, mut state: HandlerState) {
         debug_assert_ne!(state, HandlerState::Running, "a handler never runs again");
-        if let HandlerState::Disconnected(_) = state {
-            // The latest one is enough, so an actor that crashes again and again does not fill the
-            // table.
-            let mut actor_slots = slots_for(&self.by_actor, self.handlers[slot].actor);
-            let earlier = actor_slots
-                .find(|other| matches!(self.handlers[*other].state, HandlerState::Disconnected(_)));
-            drop(actor_slots);
-            if let Some(earlier) = earlier {
-                self.set_state(earlier, HandlerState::Failed);
+        // One suspect stands for all of its actor, so that repeated crashes do not fill the table.
+        if let HandlerState::Suspect(until) = &mut state
+            && let Some((earlier, earlier_until)) = self.other_suspect(slot)
+        {
+            if earlier_until.process == until.process {
+                until.time = until.time.max(earlier_until.time);
             }
+            self.set_state(earlier, HandlerState::Failed);
         }
 
         let handler = &mut self.handlers[slot];
@@ -293,21 +294,30 @@ impl HandlerTable {
         }
     }
 
-    /// Ends the handlers whose timeout has passed or whose app process has exited. Returns the
-    /// actors that are still quarantined.
-    pub fn expire(&mut self, now: AppMoment) -> BTreeSet<ActorDigest> {
-        let may_run = |handler: &AppHandler| handler.is_orphan(now) || handler.is_disconnected(now);
-        let expired: Vec<_> = self
-            .orphans
-            .iter()
-            .copied()
-            .filter(|slot| !may_run(&self.handlers[*slot]))
-            .collect();
-        for slot in expired {
-            let state = if matches!(self.handlers[slot].state, HandlerState::Disconnected(_)) {
-                HandlerState::Failed
-            } else {
-                HandlerState::CutOff
+    /// Ends the handlers whose app process has exited. Orphans whose quarantine is over become
+    /// suspects until `suspect_until`. Returns the actors that are still quarantined.
+    pub fn expire(&mut self, now: AppMoment, suspect_until: Instant) -> BTreeSet<ActorDigest> {
+        for slot in Vec::from_iter(self.orphans.iter().copied()) {
+            // An earlier step of this loop may have ended it.
+            let Some(&handler) = self.handlers.get(slot) else {
+                continue;
+            };
+            let state = match handler.state {
+                HandlerState::Orphan(_) if handler.is_orphan(now) => continue,
+                HandlerState::Orphan(until)
+                    if handler.may_run(now) && self.orphans.len() <= MAX_CUT_OFF =>
+                {
+                    HandlerState::Suspect(AppMoment {
+                        time: suspect_until,
+                        ..until
+                    })
+                }
+                HandlerState::Orphan(_) => HandlerState::CutOff,
+                HandlerState::Suspect(_) if !handler.may_run(now) => HandlerState::Failed,
+                HandlerState::Suspect(_)
+                | HandlerState::Running
+                | HandlerState::CutOff
+                | HandlerState::Failed => continue,
             };
             self.set_state(slot, state);
         }
@@ -319,8 +329,15 @@ impl HandlerTable {
             .collect()
     }
 
-    /// Whether the app may still run an orphan of the actor. `now` is called only if there is any
-    /// orphan.
+    /// Whether the app may still run an orphan or a suspect of the actor.
+    pub fn may_run_orphan(&self, actor: &ActorKey, now: impl Fn() -> AppMoment) -> bool {
+        !self.orphans.is_empty()
+            && self
+                .handlers_for(ActorDigest::new(actor))
+                .any(|handler| handler.may_run(now()))
+    }
+
+    /// Whether the actor is quarantined. `now` is called only if there is any orphan.
     pub fn is_quarantined(&self, actor: &ActorKey, now: impl Fn() -> AppMoment) -> bool {
         !self.orphans.is_empty()
             && [ActorDigest::ALL, ActorDigest::new(actor)]
@@ -360,23 +377,22 @@ impl HandlerTable {
                 .any(AppHandler::is_running)
         };
         if target == WriteTarget::State && self.is_in_doubt(actor, context, &now) && !has_turn() {
-            return Err(OrphanWrite::Disconnected);
+            return Err(OrphanWrite::BetweenTurns);
         }
         Ok(origin)
     }
 
-    /// Whether a write may come from a disconnected handler: the actor has one, and the context
-    /// does not belong to a running turn.
+    /// Whether a write may come from a suspect: the actor has one, and the context does not belong
+    /// to a running turn.
     pub fn is_in_doubt(
         &self,
         actor: &ActorKey,
         context: TurnContext,
         now: impl Fn() -> AppMoment,
     ) -> bool {
-        let handlers = || self.handlers_for(ActorDigest::new(actor));
-        !self.orphans.is_empty()
-            && handlers().any(|handler| handler.is_disconnected(now()))
-            && !handlers()
+        self.may_run_orphan(actor, now)
+            && !self
+                .handlers_for(ActorDigest::new(actor))
                 .any(|handler| handler.is_running() && handler.context.is_related(context))
     }
 
@@ -477,6 +493,17 @@ impl HandlerTable {
             self.forget(slot);
             self.changed.push(slot);
         }
+    }
+
+    /// Finds another suspect of the actor of `slot`. Returns its slot, and until when it may run.
+    fn other_suspect(&self, slot: usize) -> Option<(usize, AppMoment)> {
+        let others = slots_for(&self.by_actor, self.handlers[slot].actor);
+        others.filter(|other| *other != slot).find_map(|other| {
+            let HandlerState::Suspect(until) = self.handlers[other].state else {
+                return None;
+            };
+            Some((other, until))
+        })
     }
 
     fn has_orphan(&self, actor: ActorDigest, now: AppMoment) -> bool {

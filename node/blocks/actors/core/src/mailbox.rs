@@ -348,6 +348,15 @@ impl Mailboxes {
         }
     }
 
+    /// Keeps a running turn's activation from being rebalanced, because its usual host refuses it.
+    pub fn pin_to_host(&mut self, turn: TurnId) {
+        if self.find_entry(turn).is_some()
+            && let Some(life) = &mut self.slots[turn.slot].life
+        {
+            life.is_pinned = true;
+        }
+    }
+
     /// Returns the plan that decides which turns of this turn's activation carry the actor's state
     /// to the host. `None` if the turn has ended.
     pub fn carry_plan(&mut self, turn: TurnId) -> Option<&mut CarryPlan> {
@@ -633,7 +642,7 @@ fn apply_entry_end(life: &mut ActivationLife, kind: TurnKind, end: TurnEnd) {
         // dispatched changes nothing.
         (
             TurnKind::Deactivate,
-            TurnEnd::Done | TurnEnd::NotDispatched | TurnEnd::Lost | TurnEnd::Cut,
+            TurnEnd::Done | TurnEnd::Failed | TurnEnd::NotDispatched | TurnEnd::Lost | TurnEnd::Cut,
         )
         | (
             TurnKind::Call | TurnKind::Reminder | TurnKind::Timer | TurnKind::Exclusive,
@@ -642,6 +651,10 @@ fn apply_entry_end(life: &mut ActivationLife, kind: TurnKind, end: TurnEnd) {
         (TurnKind::Call | TurnKind::Reminder | TurnKind::Timer, TurnEnd::Done) => {
             life.opened = true
         }
+        (TurnKind::Call | TurnKind::Reminder | TurnKind::Timer, TurnEnd::Failed) => {
+            life.opened = true;
+            life.mark_ending(EndReason::TurnFailed);
+        }
         (TurnKind::Call | TurnKind::Reminder | TurnKind::Timer, TurnEnd::Lost) => {
             life.opened = true;
             life.mark_ending(EndReason::HostLost);
@@ -649,7 +662,7 @@ fn apply_entry_end(life: &mut ActivationLife, kind: TurnKind, end: TurnEnd) {
         (TurnKind::Call | TurnKind::Reminder | TurnKind::Timer, TurnEnd::Cut) => life.cut_off(),
         // Its `DELETE` got a response, or none was needed.
         (TurnKind::Exclusive, TurnEnd::Done) => life.opened = false,
-        (TurnKind::Exclusive, TurnEnd::Lost | TurnEnd::Cut) => {
+        (TurnKind::Exclusive, TurnEnd::Failed | TurnEnd::Lost | TurnEnd::Cut) => {
             life.mark_ending(EndReason::HostLost)
         }
     }

@@ -315,6 +315,23 @@ impl TimerTable {
         ));
     }
 
+    /// Moves a timer's current tick to `until`, if it is due earlier. A tick that was taken is then
+    /// not current any more.
+    pub fn postpone(&mut self, actor: &ActorKey, name: &Arc<str>, until: Timestamp) {
+        let instance = self.last_instance + 1;
+        let Some(entry) = self.entry_mut(actor, name).filter(|it| it.due < until) else {
+            return;
+        };
+        let queued = (entry.due, entry.instance, actor.clone(), name.clone());
+        entry.due = until;
+        entry.instance = instance;
+        entry.is_in_flight = false;
+
+        self.last_instance = instance;
+        self.queue.remove(&queued);
+        self.queue.insert((until, instance, queued.2, queued.3));
+    }
+
     /// When the next queued tick is due.
     pub fn next_due(&self) -> Option<Timestamp> {
         self.queue.first().map(|(due, ..)| *due)

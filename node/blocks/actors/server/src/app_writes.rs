@@ -389,10 +389,9 @@ fn classify_write(result: &Result<(), Error>) -> WriteResponse {
 fn writes_in_doubt(actor: &ActorKey) -> Problem {
     let actor_type = &actor.actor_type;
     let summary = format!(
-        "the app has given up a handler of {actor_type}; if that ran on, it may have written \
+        "a handler of {actor_type} was abandoned in this app; if it ran on, it may have written \
          during a later turn"
     );
-    let advice = "look for a crash or a server timeout in the app's log, and let turns pass \
-                  their traceparent on";
+    let advice = "restart the app, or run a second instance of it";
     Problem::new(WRITES_IN_DOUBT, summary, advice).with_subject(&**actor_type)
 }

@@ -14,6 +14,7 @@
 //!   dispatch             runs one request of a turn                            <- an actor call comes in here
 //!   actor_host           the handle: runs jobs, and knows which actors are active
 //!   removal              how an instance is removed from the app
+//!   deactivation         the requests that end an instance, and what their responses prove
 //!   instances            the fence and the journal, behind one lock
 //!   handlers             the handlers that run in the app, or may still run: which turn a write comes from
 //!   left_actors          what an earlier process of this node has left in the app, read from the next two
@@ -26,6 +27,7 @@
 
 pub mod activation_journal;
 mod actor_host;
+mod deactivation;
 mod dispatch;
 mod handler_file;
 pub(crate) mod handlers;

@@ -22,6 +22,8 @@ callboard_base::problem_kinds! {
     WRITES_IN_DOUBT = warning("writes-in-doubt", 520);
     /// A shutdown or a drain timeout has cut turns off, so their callers do not know the outcome.
     TURNS_CUT = warning("turns-cut", 530);
+    /// An app has answered the deactivation of actors with an error, so they run elsewhere or wait.
+    DEACTIVATION_REFUSED = warning("deactivation-refused", 535);
     /// Actors are kept away from an app process that may still run their handlers.
     ACTORS_QUARANTINED = warning("actors-quarantined", 540);
     /// The hosts of an actor type disagree on `--commit-at-turn-end`.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::activation::REPLACEMENT_DELAY;
 use callboard_actors_core::mailbox::RequestKind;
 use callboard_actors_core::timer::TimerTick;
 use callboard_app::call::AppCall;
@@ -148,6 +149,7 @@ impl TimerRunner {
             }
             Err(Error::Owner(OwnerError::Unwanted)) => {}
             Ok(response) => {
+                timers.postpone_successor(tick, REPLACEMENT_DELAY);
                 tracing::error!(
                     actor = %tick.actor, timer = &*tick.name, status = response.status().as_u16(),
                     "the app failed a timer's callback"

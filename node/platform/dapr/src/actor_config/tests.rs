@@ -32,13 +32,7 @@ fn the_document_of_each_sdk_is_understood() {
     );
 
     let go = r#"{"entities":["A"],"actorIdleTimeout":"","actorScanInterval":"","drainOngoingCallTimeout":"","drainRebalancedActors":false}"#;
-    assert_eq!(
-        config(go, "A"),
-        ActorTypeConfig {
-            drain_rebalanced: false,
-            ..ActorTypeConfig::default()
-        }
-    );
+    assert_eq!(config(go, "A"), ActorTypeConfig::default());
     let go_without_actors = hosted(r#"{"entities":null,"actorIdleTimeout":""}"#);
     assert_eq!(
         (

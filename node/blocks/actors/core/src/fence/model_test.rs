@@ -479,7 +479,7 @@ impl FencedApp {
                     known.cached = None;
                     known.doubt = false;
                 }
-                DeleteResponse::Missing => known.doubt = true,
+                DeleteResponse::Refused | DeleteResponse::Missing => known.doubt = true,
             }
         }
         self.fence

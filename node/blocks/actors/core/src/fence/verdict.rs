@@ -71,6 +71,8 @@ pub enum DispatchVerdict {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct TurnPass {
     pub(super) serial: u64,
+    /// The [number](super::ActivationFence::instance_number) of the instance that runs the turn.
+    pub instance: u64,
 }
 
 /// An instance that must be removed from the app.
@@ -109,12 +111,14 @@ pub enum RemovalProgress {
     Gone,
 }
 
-/// Whether the app responded to a `DELETE`. The content of the response does not matter.
+/// How the app responded to a `DELETE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeleteResponse {
     /// The instance is gone.
     Received,
-    /// The app may still have the instance, so it stays sealed.
+    /// The app has responded with an error, and may have kept the instance. It stays sealed.
+    Refused,
+    /// There was no response. The app may still have the instance, so it stays sealed.
     Missing,
 }
 

@@ -1,6 +1,6 @@
 //! Which writes are refused, and when a quarantine ends.
 
-use super::OrphanWrite::{CutOff, Disconnected, Quarantined};
+use super::OrphanWrite::{BetweenTurns, CutOff, Quarantined};
 use super::WriteOrigin::{OtherTrace, Turn, Unknown};
 use super::*;
 
@@ -117,21 +117,48 @@ fn a_quarantined_actor_takes_only_reminders_of_other_traces() {
 fn a_quarantine_ends_with_its_time_or_its_process_and_the_context_stays_refused() {
     for later in [TIMEOUT, AppMoment { process: 1, ..NOW }] {
         let mut table = after_turn(HandlerState::Orphan(TIMEOUT));
-        assert_eq!(table.expire(NOW).len(), 1);
+        assert_eq!(table.expire(NOW, Instant::MAX).len(), 1);
         assert!(table.is_quarantined(&cat("felix"), || NOW));
         assert!(!table.is_quarantined(&cat("felix"), || later));
-        assert_eq!(table.expire(later).len(), 0);
+        assert_eq!(table.expire(later, Instant::MAX).len(), 0);
         assert_eq!(origins(&table, "felix", traced(7, 1)), [Err(CutOff); 2]);
     }
 }
 
 #[test]
-fn an_actor_with_a_disconnected_handler_gets_turns_and_writes_its_state_only_in_them() {
-    let mut table = after_turn(HandlerState::Disconnected(TIMEOUT));
-    assert!(table.expire(NOW).is_empty() && !table.is_quarantined(&cat("felix"), || NOW));
+fn after_its_quarantine_an_orphan_is_a_suspect_until_its_process_ends() {
+    let mut table = after_turn(HandlerState::Orphan(TIMEOUT));
+    let felix = cat("felix");
+    assert!(table.may_run_orphan(&felix, || TIMEOUT));
+    table.expire(TIMEOUT, Instant::MAX);
+    // A crash must not shorten the suspicion.
+    let crashed = begin(&mut table, "felix", NONE);
+    table.set_state(crashed, HandlerState::Suspect(TIMEOUT));
+
+    let next_year = AppMoment {
+        time: Instant(1 << 60),
+        process: 0,
+    };
+    table.expire(next_year, Instant::MAX);
+    let write = |table: &HandlerTable, now| table.origin(&felix, NONE, WriteTarget::State, || now);
+    assert_eq!(write(&table, next_year), Err(BetweenTurns));
+    assert!(!table.may_run_orphan(&cat("tom"), || next_year));
+
+    let restarted = AppMoment { process: 1, ..NOW };
+    assert_eq!(write(&table, restarted), Ok(Unknown));
+    table.expire(restarted, Instant::MAX);
+    assert!(table.orphans.is_empty());
+}
+
+#[test]
+fn an_actor_with_a_suspect_gets_turns_and_writes_its_state_only_in_them() {
+    let mut table = after_turn(HandlerState::Suspect(TIMEOUT));
+    assert!(
+        table.expire(NOW, Instant::MAX).is_empty() && !table.is_quarantined(&cat("felix"), || NOW)
+    );
     assert_eq!(
         origins(&table, "felix", NONE),
-        [Err(Disconnected), Ok(Unknown)]
+        [Err(BetweenTurns), Ok(Unknown)]
     );
     assert_eq!(origins(&table, "tom", NONE), [Ok(Unknown); 2]);
     begin(&mut table, "felix", traced(8, 2));
@@ -153,7 +180,7 @@ fn failures_fill_no_table_and_push_out_no_turn_that_was_cut_off() {
     let mut table = after_turn(HandlerState::CutOff);
     for mark in 0..200 {
         let slot = begin(&mut table, "felix", traced(9, mark));
-        table.set_state(slot, HandlerState::Disconnected(TIMEOUT));
+        table.set_state(slot, HandlerState::Suspect(TIMEOUT));
     }
     assert_eq!(
         [table.orphans.len(), table.handlers.len()],

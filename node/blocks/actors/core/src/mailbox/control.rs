@@ -253,8 +253,8 @@ impl Mailboxes {
         Some(self.begin_deactivation(now, slot, EndReason::Crowded))
     }
 
-    /// Returns the activations at rest and their hosts. Checks `max` slots of the table, starting
-    /// at `from`. The second value says where to continue, `None` at the end of the table.
+    /// Returns the unpinned activations at rest and their hosts. Checks `max` slots of the table,
+    /// from `from`. The second value says where to continue, `None` at the end of the table.
     pub fn find_at_rest(
         &self,
         from: usize,
@@ -262,10 +262,10 @@ impl Mailboxes {
     ) -> (Vec<(ActorKey, NodeId)>, Option<usize>) {
         let until = from.saturating_add(max).min(self.slots.slot_bound());
         let actor_and_host = |slot: &MailboxSlot| {
-            if !slot.is_at_rest() {
-                return None;
-            }
-            Some((slot.actor.clone(), slot.life?.host?))
+            let life = slot
+                .life
+                .filter(|life| slot.is_at_rest() && !life.is_pinned)?;
+            Some((slot.actor.clone(), life.host?))
         };
         let found = (from..until)
             .filter_map(|index| self.slots.get(index).and_then(actor_and_host))

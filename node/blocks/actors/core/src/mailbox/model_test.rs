@@ -90,7 +90,7 @@ fn event() -> impl Strategy<Value = MailboxEvent> {
         1 => Just(RequestKind::Exclusive),
     ];
     let end = prop_oneof![
-        6 => Just(TurnEnd::Done), 1 => Just(TurnEnd::NotDispatched), 1 => Just(TurnEnd::Lost), 1 => Just(TurnEnd::Cut)
+        6 => Just(TurnEnd::Done), 1 => Just(TurnEnd::Failed), 1 => Just(TurnEnd::NotDispatched), 1 => Just(TurnEnd::Lost), 1 => Just(TurnEnd::Cut)
     ];
     let outcome = prop_oneof![
         4 => Just(WriteOutcome::Definite), 1 => Just(WriteOutcome::Unknown), 1 => Just(WriteOutcome::Fenced)
@@ -566,10 +566,12 @@ impl MailboxModel {
         match (watched.kind.expect("it ran"), end) {
             (TurnKind::Deactivate, _) => watched.end_life(),
             (TurnKind::Exclusive, TurnEnd::Done) => watched.end_life(),
-            (TurnKind::Exclusive, TurnEnd::Lost | TurnEnd::Cut) => watched.mark_ending(false),
+            (TurnKind::Exclusive, TurnEnd::Failed | TurnEnd::Lost | TurnEnd::Cut) => {
+                watched.mark_ending(false)
+            }
             (_, TurnEnd::NotDispatched) => {}
             (_, TurnEnd::Done) => watched.opened = true,
-            (_, TurnEnd::Lost | TurnEnd::Cut) => {
+            (_, TurnEnd::Failed | TurnEnd::Lost | TurnEnd::Cut) => {
                 watched.opened = true;
                 watched.mark_ending(false);
             }

@@ -203,8 +203,11 @@ pub struct TurnStart {
 /// How an entry of a turn ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TurnEnd {
-    /// The app responded, with a success or an error.
+    /// The app responded with a success.
     Done,
+    /// The app responded with an error. Its instance may keep changes that it has not saved, so the
+    /// activation ends.
+    Failed,
     /// Provably no byte of the request reached the app.
     NotDispatched,
     /// The host or its app was lost while the app had the request: a handler may still run. The

@@ -15,7 +15,7 @@ use callboard_actors_core::fence::{
 };
 use callboard_actors_core::handlers::TurnContext;
 use callboard_app::Error as AppError;
-use callboard_app::call::{AppCall, OCCURRENCE, REENTRANCY_ID};
+use callboard_app::call::{ACTIVATION_ID, AppCall, OCCURRENCE, REENTRANCY_ID};
 use callboard_base::clock;
 use callboard_base::tasks::pin_in_place;
 use callboard_http::internal_headers;
@@ -29,6 +29,7 @@ use callboard_util::Instant;
 use http::Response;
 
 use super::actor_host::{ActorHost, classify_lost_connection, report_failure};
+use super::deactivation::may_have_failed_to_activate;
 use super::handlers::{HandlerCommits, turn_context};
 use super::instances::HostedInstances;
 use crate::counters::Callback;
@@ -43,6 +44,8 @@ pub(crate) struct TurnDispatch {
     pub token: FencingToken,
     /// Whether the request may create the actor's instance in the app.
     pub opens: bool,
+    /// Whether the owner has another host for the instance that this request would create.
+    pub has_other_host: bool,
     pub chain: Option<ReentrancyId>,
     pub idle_deadline: Instant,
     /// The session with an owner on another node; `None`: the owner is on this one.
@@ -95,6 +98,10 @@ impl ActorHost {
             return Err(Error::Callback(refusal));
         }
 
+        if turn.has_other_host && self.handlers().may_run_orphan(actor) {
+            return Err(Error::Quarantined);
+        }
+
         let dispatch = DispatchHeader {
             token: turn.token,
             opens: turn.opens,
@@ -105,10 +112,14 @@ impl ActorHost {
         let pass = self.acquire_pass(actor, dispatch).await?;
         let is_crowded = turn.opens && self.is_crowded();
         let instances = self.inner.instances.clone();
+        turn.call
+            .headers
+            .insert(ACTIVATION_ID, instances.activation_id(pass));
         let in_flight = InFlightTurn {
             instances,
             actor: actor.clone(),
             pass: Some(pass),
+            opens: turn.opens,
             is_gated: turn.is_gated,
             has_remote_owner: turn.session.is_some(),
         };
@@ -195,11 +206,13 @@ impl ActorHost {
                         &mut waits_until,
                         self.inner.remover.remove(actor, removal),
                     ));
-                    if removal.await? == DeleteResponse::Missing {
-                        return Err(AppError::NotSent(
-                            "the actor's previous instance cannot be removed".into(),
-                        )
-                        .into());
+                    match removal.await? {
+                        DeleteResponse::Received => {}
+                        DeleteResponse::Refused => return Err(Error::Quarantined),
+                        DeleteResponse::Missing => {
+                            let reason = "the actor's previous instance cannot be removed";
+                            return Err(AppError::NotSent(reason.into()).into());
+                        }
                     }
                 }
                 DispatchVerdict::Sealed => {
@@ -298,6 +311,7 @@ struct InFlightTurn {
     instances: Arc<HostedInstances>,
     actor: ActorKey,
     pass: Option<TurnPass>,
+    opens: bool,
     is_gated: bool,
     has_remote_owner: bool,
 }
@@ -359,6 +373,9 @@ impl InFlightTurn {
             handler.end(&result);
         }
         record.end(&result);
+        if self.opens && result.as_ref().is_ok_and(may_have_failed_to_activate) {
+            instances.table().unconfirmed.insert(self.actor.clone());
+        }
         let has_shut_down = result.is_err() && instances.table().has_shut_down();
         let delivery = RequestDelivery::from_result(&result);
         let result = result.map(|response| self.mark_read(Box::new(response)));

@@ -24,9 +24,12 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut};
 use callboard_actors_core::deadlock::TurnMark;
-use callboard_actors_core::handlers::{ActorDigest, AppHandler, HandlerState, TurnContext};
+use callboard_actors_core::handlers::{
+    ActorDigest, AppHandler, AppMoment, HandlerState, TurnContext,
+};
 use callboard_base::clock;
 use callboard_os::checksum;
+use callboard_util::Instant;
 
 const VERSION: u8 = 1;
 /// The size of a record. It divides the size of a page, so `kill -9` cannot tear a record.
@@ -41,11 +44,18 @@ const MAY_RUN: u8 = 2;
 const GATED: u8 = 4;
 const REPEATED: u8 = 8;
 const FAILED: u8 = 16;
+const SUSPECT: u8 = 32;
+
+/// A handler whose quarantine is over, but that may run as long as the app's first process.
+const SUSPECT_UNTIL_EXIT: AppMoment = AppMoment {
+    time: Instant::MAX,
+    process: 0,
+};
 
 /// The content of the file that an earlier process has left.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RecordedHandlers {
-    /// The file is valid. The state of a handler is `Running` if it may still run. `last_written`:
+    /// The file is valid. The state of a handler is `Running` if it needs a quarantine. `last_written`:
     /// the time since boot of the last change.
     Listed {
         handlers: Vec<AppHandler>,
@@ -55,6 +65,16 @@ pub(super) enum RecordedHandlers {
     FromEarlierBoot,
     Missing,
     Corrupt,
+}
+
+impl RecordedHandlers {
+    /// Whether any listed handler may still run.
+    pub fn may_run(&self) -> bool {
+        let has_ended = |handler: &AppHandler| {
+            matches!(handler.state, HandlerState::CutOff | HandlerState::Failed)
+        };
+        matches!(self, Self::Listed { handlers, .. } if !handlers.iter().all(has_ended))
+    }
 }
 
 /// The open file.
@@ -168,9 +188,8 @@ fn encode(handler: Option<&AppHandler>) -> Vec<u8> {
     {
         let flag = |flag: u8, is_set: bool| if is_set { flag } else { 0 };
         let state = match state {
-            HandlerState::Running | HandlerState::Orphan(_) | HandlerState::Disconnected(_) => {
-                MAY_RUN
-            }
+            HandlerState::Suspect(until) if until.time == Instant::MAX => SUSPECT,
+            HandlerState::Running | HandlerState::Orphan(_) | HandlerState::Suspect(_) => MAY_RUN,
             HandlerState::CutOff => 0,
             HandlerState::Failed => FAILED,
         };
@@ -233,7 +252,8 @@ fn decode_handler(mut record: &[u8]) -> Option<AppHandler> {
         context: TurnContext { turn, chain },
         is_gated: flags & GATED != 0,
         is_repeated: flags & REPEATED != 0,
-        state: match flags & (MAY_RUN | FAILED) {
+        state: match flags & (MAY_RUN | FAILED | SUSPECT) {
+            SUSPECT => HandlerState::Suspect(SUSPECT_UNTIL_EXIT),
             0 => HandlerState::CutOff,
             FAILED => HandlerState::Failed,
             _ => HandlerState::Running,

@@ -24,6 +24,7 @@ use callboard_base::tasks::Tasks;
 use callboard_http::rare_headers::RareHeaders;
 use callboard_http::trace_context::SpanContext;
 use callboard_types::ActorKey;
+use callboard_util::Instant;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -31,6 +32,9 @@ use tokio::sync::{Notify, watch};
 use super::handler_file::HandlerFile;
 use super::left_actors::LeftoverHandlers;
 use super::stale_slots::{CLEAR_DELAY, StaleSlots};
+
+/// No server is set to abandon its handlers sooner than this.
+const MIN_SERVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The handlers that run in the app, or may still run there.
 pub(crate) struct AppHandlers {
@@ -40,8 +44,10 @@ pub(crate) struct AppHandlers {
     has_stale: Notify,
     app: AppChannel,
     view: watch::Receiver<AppView>,
-    /// How long an orphan may still run (`--orphan-timeout`).
+    /// How long the actor of an orphan is quarantined (`--orphan-timeout`).
     pub orphan_timeout: Duration,
+    /// Whether the app has a port. Without one, nothing shows when its process has ended.
+    app_has_port: bool,
 }
 
 struct HandlerList {
@@ -90,6 +96,7 @@ impl AppHandlers {
             view: app.watch(),
             app,
             orphan_timeout,
+            app_has_port: leftovers.app_has_port,
         }
     }
 
@@ -121,7 +128,7 @@ impl AppHandlers {
         RunningHandler {
             handlers: self,
             slot,
-            process: self.view.borrow().app_process,
+            began: self.now(),
             end: HandlerEnd::Abandoned,
         }
     }
@@ -129,6 +136,11 @@ impl AppHandlers {
     /// Whether the app must get no request for the actor, because it may still run an orphan of it.
     pub fn is_quarantined(&self, actor: &ActorKey) -> bool {
         self.list.lock().table.is_quarantined(actor, || self.now())
+    }
+
+    /// Whether the app may still run an orphan of the actor, even after its quarantine.
+    pub fn may_run_orphan(&self, actor: &ActorKey) -> bool {
+        self.list.lock().table.may_run_orphan(actor, || self.now())
     }
 
     /// Determines where a write of the app comes from. See [`HandlerTable::origin`].
@@ -173,7 +185,13 @@ impl AppHandlers {
     /// Records in the file which quarantines are over. Returns the actors that are still
     /// quarantined.
     pub fn expire(&self) -> BTreeSet<ActorDigest> {
-        self.change(|list| list.table.expire(self.now()))
+        let now = self.now();
+        let suspect_until = if self.app_has_port {
+            Instant::MAX
+        } else {
+            now.time.saturating_add(self.orphan_timeout)
+        };
+        self.change(|list| list.table.expire(now, suspect_until))
     }
 
     /// Clears the stale slots in the file after [`CLEAR_DELAY`], until the tasks stop.
@@ -256,9 +274,10 @@ enum HandlerEnd {
     Complete,
     CutOff,
     Failed,
-    /// The app's server has stopped waiting for the handler.
+    /// The app's server has responded in place of the handler, or has closed the connection. The
+    /// handler has crashed, has never begun, or was too slow and runs on.
     Disconnected,
-    /// The node has abandoned the request.
+    /// The node or the app's server has stopped waiting for the handler.
     Abandoned,
 }
 
@@ -267,7 +286,8 @@ impl HandlerEnd {
     /// which then keeps running.
     fn from_status(status: StatusCode) -> Self {
         match status.as_u16() {
-            408 | 502..=504 => Self::Disconnected,
+            408 | 504 => Self::Abandoned,
+            502 | 503 => Self::Disconnected,
             // Some middleware responds with 500, but so does every handler that has thrown an
             // exception, so the handler is taken to have ended.
             500.. => Self::Failed,
@@ -279,7 +299,7 @@ impl HandlerEnd {
 /// What the handler table knows about a state write that it accepts.
 pub(crate) struct CheckedStateWrite {
     pub origin: WriteOrigin,
-    /// Whether the write may come from a disconnected handler.
+    /// Whether the write may come from an orphan.
     pub is_in_doubt: bool,
 }
 
@@ -288,8 +308,8 @@ pub(crate) struct CheckedStateWrite {
 pub(super) struct RunningHandler<'a> {
     handlers: &'a AppHandlers,
     slot: usize,
-    /// The process of the app that has got the request.
-    process: u64,
+    /// When the request was sent, and to which process of the app.
+    began: AppMoment,
     end: HandlerEnd,
 }
 
@@ -323,23 +343,26 @@ impl RunningHandler<'_> {
 impl Drop for RunningHandler<'_> {
     fn drop(&mut self) {
         let handlers = self.handlers;
-        let orphan_deadline = || {
-            let now = handlers.now();
-            AppMoment {
-                time: now.time.saturating_add(handlers.orphan_timeout),
-                ..now
-            }
+        let orphan_deadline = || AppMoment {
+            time: clock::monotonic().saturating_add(handlers.orphan_timeout),
+            ..self.began
+        };
+        let may_have_timed_out = || {
+            handlers.app_has_port
+                && clock::monotonic().saturating_since(self.began.time) >= MIN_SERVER_TIMEOUT
         };
 
         let state = match self.end {
             HandlerEnd::Complete => return handlers.complete(self.slot),
             HandlerEnd::CutOff => HandlerState::CutOff,
             HandlerEnd::Failed => HandlerState::Failed,
-            HandlerEnd::Disconnected => HandlerState::Disconnected(AppMoment {
-                process: self.process,
-                ..orphan_deadline()
-            }),
-            HandlerEnd::Abandoned => HandlerState::Orphan(orphan_deadline()),
+            // A quarantine would turn each crash of a handler into an outage.
+            HandlerEnd::Disconnected if !may_have_timed_out() => {
+                HandlerState::Suspect(orphan_deadline())
+            }
+            HandlerEnd::Disconnected | HandlerEnd::Abandoned => {
+                HandlerState::Orphan(orphan_deadline())
+            }
         };
         handlers.change(|list| list.table.set_state(self.slot, state));
     }

@@ -12,13 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_actors_core::fence::{
-    ActivationFence, DispatchHeader, DispatchVerdict, RemovalProgress,
+    ActivationFence, DispatchHeader, DispatchVerdict, RemovalProgress, TurnPass,
 };
 use callboard_app::events::streams::ServedTypes;
 use callboard_app::{AppChannel, AppView};
 use callboard_base::clock;
 use callboard_types::{ActorKey, PartitionId};
 use callboard_util::Instant;
+use http::HeaderValue;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
@@ -41,6 +42,8 @@ pub(super) struct HostedInstances {
     /// How long the host waits for the app's response to a request of a turn.
     pub turn_limit: Duration,
     pub handlers: AppHandlers,
+    /// A random number, so that no other node or process has the same activation ids.
+    first_activation_id: u64,
 }
 
 /// The fence, its journal, and the state of the app that they reflect.
@@ -58,6 +61,8 @@ pub(super) struct HostTable {
     streams: Arc<ServedTypes>,
     /// Actors for which a task waits until no turn of them runs.
     pub watched_for_quiet: HashSet<ActorKey>,
+    /// Actors whose first turn has failed in such a way that the app may have no instance.
+    pub unconfirmed: HashSet<ActorKey>,
     /// Partitions that were handed over, and until when their next owner may take over activations.
     pub adoption_deadlines: BTreeMap<PartitionId, Instant>,
 }
@@ -110,6 +115,7 @@ impl HostedInstances {
             closed_at: None,
             streams: Arc::default(),
             watched_for_quiet: HashSet::new(),
+            unconfirmed: HashSet::new(),
             adoption_deadlines: BTreeMap::new(),
         });
 
@@ -122,7 +128,13 @@ impl HostedInstances {
             quiet: Notify::new(),
             turn_limit,
             handlers,
+            first_activation_id: rand::random(),
         }
+    }
+
+    /// Returns the id by which the app can tell the instance of this turn from earlier ones.
+    pub fn activation_id(&self, pass: TurnPass) -> HeaderValue {
+        self.first_activation_id.wrapping_add(pass.instance).into()
     }
 
     /// Returns the fence's verdict on a dispatch. A new actor is in the journal's file when this
@@ -171,6 +183,7 @@ impl HostedInstances {
             table.is_app_closing = false;
             let gone = table.fence.on_app_gone();
             table.watched_for_quiet.clear();
+            table.unconfirmed.clear();
             table.journal.clear();
             self.quiet.notify_waiters();
             self.removed.notify_waiters();
@@ -204,6 +217,7 @@ impl HostTable {
     /// Records in the journal that the app no longer has an instance of the actor.
     pub fn record_removed(&mut self, actor: &ActorKey) {
         self.journal.remove(actor, &self.fence);
+        self.unconfirmed.remove(actor);
     }
 
     /// Whether the app was shutting down in order before it lost a request: its port has been

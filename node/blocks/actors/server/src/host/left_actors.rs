@@ -32,6 +32,7 @@ pub(super) struct LeftoverHandlers {
     pub slots: usize,
     /// The handlers, in the order of their slots. Those in the state `Running` are orphans.
     pub listed: Vec<AppHandler>,
+    pub app_has_port: bool,
 }
 
 impl LeftoverActors {
@@ -62,7 +63,7 @@ impl LeftoverActors {
             ActivationJournal::open(directory.join(JOURNAL_FILE), limits)?;
         let path = directory.join(HANDLERS_FILE);
         let recorded = HandlerFile::read(&path);
-        let has_ended = !fence.is_empty() && has_app_ended(&recorded, app);
+        let has_ended = (!fence.is_empty() || recorded.may_run()) && has_app_ended(&recorded, app);
 
         let mut listed = match recorded {
             RecordedHandlers::Listed { handlers, .. } => handlers,
@@ -107,6 +108,7 @@ impl LeftoverActors {
                 file,
                 slots,
                 listed,
+                app_has_port: app.is_some(),
             },
         })
     }

@@ -19,29 +19,33 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_actors_core::fence::{CloseVerdict, DeleteResponse, InstanceRemoval};
-use callboard_app::{Error as AppError, path};
+use callboard_app::Error as AppError;
 use callboard_base::clock;
+use callboard_base::problems::Problem;
 use callboard_base::shares::PermitShares;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_http::trace_context::{SpanContext, mark_turn};
+use callboard_http::trace_context::SpanContext;
 use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::{ActorKey, FencingToken};
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
-use http::header::{CONTENT_TYPE, HeaderValue};
-use http::{Method, Request, Response};
+use http::{Request, Response};
 use tokio::sync::oneshot;
 
+use super::deactivation::{self, is_instance_gone, may_have_failed_to_activate};
 use super::handlers::{HandlerCommits, turn_context};
 use super::instances::{HostTable, HostedInstances};
 use crate::counters::HostCounters;
+use crate::problems::DEACTIVATION_REFUSED;
 
 /// How many doubtful instances are removed at a time, and a few more of each type. The app must
 /// still have time for calls.
 const MAX_CONCURRENT_REMOVALS: usize = 256;
 /// The interval at which the host retries the remaining removals.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a round in which the app has refused a removal. A call of the actor tries at once.
+const REFUSAL_BACKOFF: Duration = Duration::from_secs(5);
 /// How long an actor that moves waits for its old app to respond to the `DELETE`. The `DELETE`
 /// itself continues. The actor need not wait for it, because what the old app still does for the
 /// actor has no effect.
@@ -51,7 +55,6 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(10);
 const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
 
 static NO_RESPONSE_LOG: RepeatedLine = RepeatedLine::new();
-static ERROR_RESPONSE_LOG: RepeatedLine = RepeatedLine::new();
 
 /// What happens to running turns when their activation has to end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -190,14 +193,31 @@ impl InstanceRemover {
             // after the `DELETE`. So the removal is retried later.
             DeleteResponse::Missing
         } else if self.instances.table().fence.is_removing(actor, removal.id) {
-            let result = self.delete(actor).await;
-            self.record_delete(actor, result)
+            self.delete(actor).await
         } else {
             DeleteResponse::Received
         };
 
         unfinished.end(outcome);
         outcome
+    }
+
+    /// Sends the `DELETE`, unless the app has no instance and would crash on it.
+    async fn delete(&self, actor: &ActorKey) -> DeleteResponse {
+        if self.instances.table().unconfirmed.contains(actor) {
+            match self.send(actor, deactivation::probe_request(actor)).await {
+                Ok(response)
+                    if response.status() == 500 && may_have_failed_to_activate(&response) =>
+                {
+                    return DeleteResponse::Received;
+                }
+                Ok(_) => self.instances.table().unconfirmed.remove(actor),
+                Err(_) => return DeleteResponse::Missing,
+            };
+        }
+
+        let result = self.send(actor, deactivation::delete_request(actor)).await;
+        self.record_delete(actor, result)
     }
 
     /// Counts the result of a `DELETE`, and logs a failure.
@@ -213,14 +233,17 @@ impl InstanceRemover {
             .record_deactivation(&actor.actor_type, is_done);
 
         match result {
+            Ok(response) if is_instance_gone(&response) => DeleteResponse::Received,
             Ok(response) => {
-                if !is_done && let Some(left_out) = ERROR_RESPONSE_LOG.record() {
-                    tracing::error!(
-                        %actor, status = response.status().as_u16(), left_out,
-                        "the app answered an actor's deactivation with an error"
-                    );
-                }
-                DeleteResponse::Received
+                let (actor_type, status) = (&actor.actor_type, response.status().as_u16());
+                let problem = Problem::new(
+                    DEACTIVATION_REFUSED,
+                    format!("the app has answered the DELETE of a {actor_type} with {status}"),
+                    "let it answer with 200 or 404; until then it does not get that actor again",
+                );
+                let problem = problem.with_subject(&**actor_type);
+                self.tasks.problems().record(problem, 1);
+                DeleteResponse::Refused
             }
             Err(error) => {
                 if let Some(left_out) = NO_RESPONSE_LOG.record() {
@@ -235,10 +258,13 @@ impl InstanceRemover {
         }
     }
 
-    /// Sends the `DELETE`, even to an app whose health checks fail: the instance must not outlive
-    /// its activation.
-    async fn delete(&self, actor: &ActorKey) -> Result<Response<Bytes>, AppError> {
-        let request = delete_request(actor);
+    /// Sends a request even to an app whose health checks fail: the instance must not outlive its
+    /// activation.
+    async fn send(
+        &self,
+        actor: &ActorKey,
+        request: Request<Bytes>,
+    ) -> Result<Response<Bytes>, AppError> {
         let context = turn_context(
             SpanContext::from_headers(request.headers()),
             request.headers(),
@@ -370,7 +396,9 @@ impl InstanceRemover {
     async fn run_round(self: &Arc<Self>, actor_type: Arc<str>, sealed: Vec<ActorKey>) -> Arc<str> {
         // A removal that waits for a long turn continues in its own task, and does not hold up the
         // next ones.
-        let _elapsed = tokio::time::timeout(DELETE_TIMEOUT, self.remove_each(sealed)).await;
+        if tokio::time::timeout(DELETE_TIMEOUT, self.remove_each(sealed)).await == Ok(true) {
+            tokio::time::sleep(REFUSAL_BACKOFF).await;
+        }
         actor_type
     }
 
@@ -409,17 +437,17 @@ impl InstanceRemover {
         by_type
     }
 
-    /// Tries once to remove each of these instances, some at a time.
-    async fn remove_each(self: &Arc<Self>, sealed: Vec<ActorKey>) {
-        let removed =
-            stream::iter(sealed).for_each_concurrent(MAX_CONCURRENT_REMOVALS, |actor| async move {
-                let _permit = self.permits.permit(&actor.actor_type).await;
-                let removal = self.instances.table().fence.begin_removal(&actor);
-                if let Some(removal) = removal {
-                    self.remove(&actor, removal).await;
-                }
-            });
-        removed.await;
+    /// Tries once to remove each of these instances, some at a time. Returns whether the app has
+    /// refused any.
+    async fn remove_each(self: &Arc<Self>, sealed: Vec<ActorKey>) -> bool {
+        let removals = stream::iter(sealed).map(|actor| async move {
+            let _permit = self.permits.permit(&actor.actor_type).await;
+            let removal = self.instances.table().fence.begin_removal(&actor)?;
+            Some(self.remove(&actor, removal).await)
+        });
+        let responses = removals.buffer_unordered(MAX_CONCURRENT_REMOVALS);
+        let responses: Vec<_> = responses.collect().await;
+        responses.contains(&Some(DeleteResponse::Refused))
     }
 }
 
@@ -455,19 +483,4 @@ impl Drop for UnfinishedRemoval<'_> {
 
         self.instances.removed.notify_waiters();
     }
-}
-
-/// Builds `DELETE /actors/{type}/{id}`.
-fn delete_request(actor: &ActorKey) -> Request<Bytes> {
-    let mut request = Request::new(Bytes::new());
-    *request.method_mut() = Method::DELETE;
-    *request.uri_mut() = path::actor(actor);
-    request.headers_mut().insert(
-        CONTENT_TYPE,
-        HeaderValue::from_static("application/x-protobuf"),
-    );
-    // The app's handler may save the state, so the request gets a trace mark that identifies its
-    // writes, as a turn does.
-    mark_turn(request.headers_mut(), None, rand::random);
-    request
 }

@@ -58,6 +58,7 @@ impl HostService {
         let turn = TurnDispatch {
             token,
             opens: message.opens,
+            has_other_host: message.has_other_host,
             chain: convert::decode_chain(message.chain),
             idle_deadline: convert::decode_instant(message.idle_ms, clock::monotonic()),
             session: Some(session),
@@ -98,7 +99,7 @@ impl HostService {
             .deactivate(&actor, token, ongoing_turns(message.cut))
             .await;
         Ok(wire::Deactivated {
-            answered: response == DeleteResponse::Received,
+            answered: response != DeleteResponse::Missing,
         })
     }
 

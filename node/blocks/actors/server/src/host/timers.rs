@@ -136,6 +136,15 @@ impl HostTimers {
         self.inner.changed.notify_one();
     }
 
+    /// Delays the timer that has replaced the one of this tick. See [`TimerTable::postpone`].
+    pub fn postpone_successor(&self, tick: &TimerTick, delay: Duration) {
+        let until = clock::steady().saturating_add(delay);
+        let mut table = self.inner.table.lock();
+        if !table.is_current(&tick.actor, &tick.name, tick.instance, tick.occurrence) {
+            table.postpone(&tick.actor, &tick.name, until);
+        }
+    }
+
     pub fn next_due(&self) -> Option<Timestamp> {
         self.inner.table.lock().next_due()
     }

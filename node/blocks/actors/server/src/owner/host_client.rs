@@ -199,6 +199,7 @@ impl HostClient {
             actor: Some(convert::encode_actor(actor)),
             token: Some(convert::encode_token(&turn.token)),
             opens: turn.opens,
+            has_other_host: turn.has_other_host,
             chain: convert::encode_chain(turn.chain.as_ref()),
             idle_ms: convert::encode_instant(turn.idle_deadline, clock::monotonic()),
             session,
@@ -270,11 +271,11 @@ impl HostClient {
         if self.catalog().is_local(host) {
             // If the app does not respond, the instance takes no more turns, and the host removes
             // it before the next dispatch.
-            let (DeleteResponse::Received | DeleteResponse::Missing) = self
-                .local()
-                .remover()
-                .deactivate(actor, token, ongoing)
-                .await;
+            let (DeleteResponse::Received | DeleteResponse::Refused | DeleteResponse::Missing) =
+                self.local()
+                    .remover()
+                    .deactivate(actor, token, ongoing)
+                    .await;
             return CloseOutcome::Closed;
         }
 

@@ -244,7 +244,7 @@ impl InheritedTurns {
         // For a lost or cut-off turn, the origin may still get a response from the app. The error
         // keeps it from releasing that.
         match end {
-            TurnEnd::Done | TurnEnd::NotDispatched => Ok(()),
+            TurnEnd::Done | TurnEnd::Failed | TurnEnd::NotDispatched => Ok(()),
             TurnEnd::Lost => Err(Error::Unknown(
                 "the partition's owner has lost the turn".into(),
             )),

@@ -1,7 +1,7 @@
 //! Reports the changes of reminders that are lost with a turn, although they may come from another
 //! client.
 //!
-//! A turn that commits at its end has its writes *held* until then. A reminder change without a
+//! With `--commit-at-turn-end`, a turn's writes are *held* until its end. A reminder change without a
 //! trace context is held with them, because it may be the turn's own. If it came from another
 //! client, that client would never learn that the turn has failed. So the owner commits an
 //! *intent*, a record of the change, before it responds, and the turn's commit deletes the intent.

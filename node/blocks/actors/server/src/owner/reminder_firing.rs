@@ -27,6 +27,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::activation::REPLACEMENT_DELAY;
 use callboard_actors_core::due::{ReminderFiring, ReminderId};
 use callboard_actors_core::mailbox::RequestKind;
 use callboard_actors_core::missed::{FiringStep, MissedFirings, OverdueFiring};
@@ -264,7 +265,13 @@ impl ReminderRunner {
         step: FiringStep,
         reason: String,
     ) {
-        match after_failure(reminder.spec.policy, firing.attempt) {
+        // The successor of a replaced reminder is held back as long as this firing is pending.
+        if !self.scheduler.table().due.is_current(firing) {
+            tokio::time::sleep(REPLACEMENT_DELAY).await;
+        }
+
+        let is_last = next_due(firing, reminder, step).is_none();
+        match after_failure(reminder.spec.policy, firing.attempt, is_last) {
             AfterFailure::Retry { after } => {
                 tracing::debug!(
                     actor = %firing.id.actor, attempt = firing.attempt, why = reason,

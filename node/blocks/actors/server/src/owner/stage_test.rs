@@ -491,6 +491,7 @@ async fn bootstrap_groups(memory: &MemoryDisk) -> Groups {
         protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
+        is_storage_by_choice: false,
         gateway: None,
     };
 

@@ -207,12 +207,18 @@ impl TurnRunner {
         mut start: TurnStart,
         gate: &TurnGate,
     ) -> Result<BoxedResponse, Error> {
-        // The hosts that have quarantined the actor, because they may still run an abandoned
-        // handler of it.
+        // The hosts that have refused the actor, because their app may still have an old instance
+        // or an abandoned handler of it.
         let mut avoided = Vec::new();
+        // Whether a host may still refuse it only because there is another one.
+        let mut has_choice = true;
         loop {
             let started = self.scheduler.guard_turn(start.turn);
             start.host = self.choose_host(turn, &start, &avoided);
+            if start.host.is_none() && avoided.len() > 1 && std::mem::take(&mut has_choice) {
+                avoided.clear();
+                start.host = self.choose_host(turn, &start, &avoided);
+            }
             if start.host.is_none() && !avoided.is_empty() {
                 started.finish(TurnEnd::NotDispatched);
                 return Err(Error::Quarantined);
@@ -236,9 +242,12 @@ impl TurnRunner {
                 gate.set_committing(false);
             }
 
+            let has_other_host = has_choice && self.has_other_host(turn, &start, &avoided);
             let (response, end) = tokio::select! {
                 biased;
-                dispatched = self.dispatch(turn, record, &start, gated.as_deref()) => dispatched,
+                dispatched = self.dispatch(turn, record, &start, gated.as_deref(), has_other_host) => {
+                    dispatched
+                }
                 () = self.scheduler.cut_activations.cancelled(start.activation) => {
                     (Err(Error::Cut), DispatchEnd::Ended(TurnEnd::Cut))
                 }
@@ -396,6 +405,7 @@ impl TurnRunner {
         record: &TurnRecord,
         start: &TurnStart,
         gated: Option<&GatedTurn>,
+        has_other_host: bool,
     ) -> (Result<BoxedResponse, Error>, DispatchEnd) {
         // This may wait for the disk, so it comes before the checks.
         let remote_host = start
@@ -440,6 +450,7 @@ impl TurnRunner {
         let dispatch = TurnDispatch {
             token,
             opens: start.opens,
+            has_other_host,
             chain: start.chain.clone(),
             idle_deadline: start.idle_deadline,
             session: None,
@@ -480,7 +491,10 @@ impl TurnRunner {
     ) -> (Result<BoxedResponse, Error>, DispatchEnd) {
         let not_dispatched = DispatchEnd::Ended(TurnEnd::NotDispatched);
         match response {
-            Ok(response) => (Ok(response), DispatchEnd::Ended(TurnEnd::Done)),
+            Ok(response) if is_success(&response) => {
+                (Ok(response), DispatchEnd::Ended(TurnEnd::Done))
+            }
+            Ok(response) => (Ok(response), DispatchEnd::Ended(TurnEnd::Failed)),
             Err(HostError::NotActive | HostError::Fenced) => {
                 (Err(Error::Fenced), DispatchEnd::HostRefused)
             }
@@ -510,11 +524,21 @@ impl TurnRunner {
                     AppError::Lost(_) | AppError::Unresponsive(_) | AppError::TimedOut(_) => {
                         TurnEnd::Lost
                     }
-                    AppError::TooLarge { .. } => TurnEnd::Done,
+                    AppError::TooLarge { .. } => TurnEnd::Failed,
                 };
                 (Err(Error::App(error)), DispatchEnd::Ended(end))
             }
         }
+    }
+
+    /// Whether the turn opens an activation that another host, which has not refused it, could take.
+    fn has_other_host(&self, turn: &ActorTurn, start: &TurnStart, avoided: &[NodeId]) -> bool {
+        let Some(host) = start.host.filter(|_| start.opens) else {
+            return false;
+        };
+        let tried = [avoided, &[host]].concat();
+        let hosts = self.hosts.catalog();
+        hosts.choose_except(&turn.actor, &tried).is_some()
     }
 
     /// Returns the host of the turn's activation, choosing one if the activation is new.
@@ -534,10 +558,11 @@ impl TurnRunner {
             .catalog()
             .choose_except(&turn.actor, avoided)
             .or(last_host)?;
-        self.scheduler
-            .table()
-            .mailboxes
-            .assign_host(start.turn, host);
+        let mut table = self.scheduler.table();
+        table.mailboxes.assign_host(start.turn, host);
+        if !avoided.is_empty() {
+            table.mailboxes.pin_to_host(start.turn);
+        }
         Some(host)
     }
 

@@ -293,6 +293,15 @@ impl TurnCommits {
         gate: Arc<ActivationGate>,
         mut write: StateWrite,
     ) -> Result<(), Error> {
+        // A reminder without the turn's context may come from another client, so it must not be
+        // lost with the turn. Only `--commit-at-turn-end` asks for that.
+        let sets_reminder = matches!(write.ops[..], [ActorOp::PutReminder { .. }]);
+        if sets_reminder && gate.scope == GateScope::EventTurns {
+            write
+                .author
+                .take_if(|author| author.token == gate.token && author.origin != WriteOrigin::Turn);
+        }
+
         let Some(author) = write.author.filter(|author| author.token == gate.token) else {
             if write.author.is_none() {
                 supersede_held(&gate, &mut write.ops).await?;

@@ -323,6 +323,7 @@ async fn a_host_with_the_flag_refuses_a_turn_without_a_gate() {
         session: None,
         tick: None,
         is_gated: false,
+        has_other_host: false,
         state: None,
         span: None,
         call: AppCall::callback(path::timer(&cat("felix"), "nap"), Vec::new()),

@@ -140,6 +140,7 @@ fn opening(stage: &Stage, activation: u64) -> TurnDispatch {
         session: None,
         tick: None,
         is_gated: false,
+        has_other_host: false,
         state: None,
         span: None,
         call: AppCall {

@@ -207,7 +207,7 @@ fn decode_gate(actor: &ActorKey, gate: wire::HandedGate) -> Result<HandedGate, I
 
 pub(crate) fn encode_outcome(actor: &ActorKey, outcome: &TurnOutcome) -> wire::TurnOutcome {
     let end = match outcome.end {
-        TurnEnd::Done => turn_outcome::End::Done,
+        TurnEnd::Done | TurnEnd::Failed => turn_outcome::End::Done,
         TurnEnd::NotDispatched => turn_outcome::End::NotDispatched,
         TurnEnd::Lost => turn_outcome::End::Lost,
         TurnEnd::Cut => turn_outcome::End::Cut,
@@ -230,6 +230,7 @@ pub(crate) fn encode_outcome(actor: &ActorKey, outcome: &TurnOutcome) -> wire::T
     let encode = |ops: &[ActorOp]| convert::encode_ops(actor, Timestamp::from_secs(0), ops);
     wire::TurnOutcome {
         end: end.into(),
+        has_failed: outcome.end == TurnEnd::Failed,
         has_response: outcome.has_response,
         held_writes: held_writes.map(Into::into),
         with_held_writes: encode(extra_ops),
@@ -243,6 +244,7 @@ pub(crate) fn decode_outcome(
 ) -> Result<TurnOutcome, InvalidMessage> {
     let decode = |record: &Bytes| convert::decode_ops(actor, record).map(|command| command.ops);
     let end = match outcome.end() {
+        turn_outcome::End::Done if outcome.has_failed => TurnEnd::Failed,
         turn_outcome::End::Done => TurnEnd::Done,
         turn_outcome::End::NotDispatched => TurnEnd::NotDispatched,
         turn_outcome::End::Lost => TurnEnd::Lost,
@@ -350,6 +352,7 @@ mod tests {
                 Some(Box::new(delete("b"))),
             ),
             (TurnEnd::NotDispatched, Some(HeldWrites::DiscardIfAny), None),
+            (TurnEnd::Failed, None, None),
             (TurnEnd::Lost, Some(HeldWrites::Discard), None),
             (TurnEnd::Cut, None, None),
         ] {

@@ -18,7 +18,7 @@ pub enum Error {
     #[error("too many actors are active in this app")]
     Full,
     /// Nothing reached the app; the owner tries another host.
-    #[error("the app may still run an old handler of the actor")]
+    #[error("the app may still have an old instance or handler of the actor")]
     Quarantined,
     /// The lease from the owner has expired. Nothing reached the app.
     #[error("the owner has not confirmed its ownership")]

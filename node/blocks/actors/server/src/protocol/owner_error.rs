@@ -31,8 +31,8 @@ pub enum Error {
     NoHost,
     /// Each host of the type has quarantined the actor. Nothing happened.
     #[error(
-        "each app that hosts the actor may still run a handler of it that was cut off; see \
-         --orphan-timeout"
+        "each app that hosts the actor may still run a handler of it that was cut off (see \
+         --orphan-timeout), or refuses to deactivate its old instance (see the log of its node)"
     )]
     Quarantined,
     /// The mailbox has no capacity for the call, or its chain of reentrant calls is too deep.
@@ -87,7 +87,8 @@ pub enum Error {
     /// The disks that store the actor are nearly full. Nothing was written.
     #[error("the disks that store this actor are nearly full: only what is deleted can be written")]
     DiskFull,
-    /// The sender is an enrolled gateway that may not send this request. Nothing happened.
+    /// The sender is an enrolled gateway that may not send this request, or the owner has no data
+    /// directory for a write. Nothing happened.
     #[error("{0}")]
     Forbidden(String),
     /// The owner's replica cannot read its rows.

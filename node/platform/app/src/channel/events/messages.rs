@@ -25,10 +25,10 @@ use callboard_proto::dapr::runtime::{
 use callboard_util::parse::json::JsonFields;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 
-use crate::call::{PERMANENT, REENTRANCY_ID};
+use crate::call::PERMANENT;
 
-/// The metadata key of the call chain's id, in the spelling that apps expect.
-const REENTRANCY_ID_KEY: &str = "Dapr-Reentrancy-Id";
+/// The metadata keys that apps expect in Dapr's spelling.
+const DAPR_KEYS: [&str; 2] = ["Dapr-Reentrancy-Id", "Dapr-Actor-Activation-Id"];
 /// Marks an error of the actor itself. Its caller gets it as a normal response.
 const ACTOR_ERROR: HeaderName = HeaderName::from_static("x-daprerrorresponseheader");
 const REMINDER_CANCEL: HeaderName = HeaderName::from_static("x-daprremindercancel");
@@ -40,6 +40,7 @@ pub struct StreamRequest {
     pub actor_type: String,
     /// The actor id, decoded from the path.
     pub actor_id: String,
+    metadata: HashMap<String, String>,
     subject: RequestSubject,
 }
 
@@ -48,7 +49,6 @@ enum RequestSubject {
     Call {
         method: String,
         data: Bytes,
-        metadata: HashMap<String, String>,
     },
     /// A reminder. As for a timer, `body` is the JSON object that an HTTP app would receive.
     Reminder {
@@ -91,6 +91,7 @@ impl StreamRequest {
         Some(Self {
             actor_type,
             actor_id,
+            metadata: headers_to_metadata(request.headers()),
             subject,
         })
     }
@@ -105,15 +106,12 @@ impl StreamRequest {
         let Self {
             actor_type,
             actor_id,
+            metadata,
             subject,
         } = self;
 
         let response_type = Some(match subject {
-            RequestSubject::Call {
-                method,
-                data,
-                metadata,
-            } => ResponseType::InvokeRequest(Invoke {
+            RequestSubject::Call { method, data } => ResponseType::InvokeRequest(Invoke {
                 id,
                 actor_type,
                 actor_id,
@@ -137,6 +135,7 @@ impl StreamRequest {
                     due_time,
                     period,
                     data,
+                    metadata,
                 })
             }
             RequestSubject::Timer { name, body } => {
@@ -156,6 +155,7 @@ impl StreamRequest {
                     period,
                     callback,
                     data,
+                    metadata,
                 })
             }
             RequestSubject::Deactivate => ResponseType::DeactivateRequest(Deactivate {
@@ -189,11 +189,9 @@ impl RequestSubject {
             return Some(RequestSubject::Timer { name, body });
         }
 
-        let metadata = headers_to_metadata(request.headers());
         Some(RequestSubject::Call {
             method: decode_segment(method)?,
             data: request.body().clone(),
-            metadata,
         })
     }
 }
@@ -228,11 +226,8 @@ fn headers_to_metadata(headers: &HeaderMap) -> HashMap<String, String> {
             .iter()
             .filter_map(|value| value.to_str().ok())
             .collect();
-        let name = if *name == REENTRANCY_ID {
-            REENTRANCY_ID_KEY
-        } else {
-            name.as_str()
-        };
+        let spelled = DAPR_KEYS.into_iter().find(|key| name == key);
+        let name = spelled.unwrap_or(name.as_str());
         metadata.insert(name.to_owned(), values.join(", "));
     }
 
@@ -341,8 +336,10 @@ mod tests {
         };
         call.headers
             .insert("content-type", HeaderValue::from_static("a/b"));
-        call.headers
-            .insert(REENTRANCY_ID, HeaderValue::from_static("chain"));
+        call.headers.insert(
+            crate::call::REENTRANCY_ID,
+            HeaderValue::from_static("chain"),
+        );
         let ResponseType::InvokeRequest(sent) = message(&call.into_request()) else {
             panic!("a call")
         };
@@ -358,7 +355,7 @@ mod tests {
         assert_eq!(
             (
                 sent.metadata["content-type"].as_str(),
-                sent.metadata[REENTRANCY_ID_KEY].as_str()
+                sent.metadata["Dapr-Reentrancy-Id"].as_str()
             ),
             ("a/b", "chain")
         );

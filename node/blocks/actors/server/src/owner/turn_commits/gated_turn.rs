@@ -70,11 +70,6 @@ impl GatedTurn {
             dedup_ops.push(turn_events::seen_op(mark));
         }
 
-        // After a failed event or call with a key, an SDK may keep changes in memory that it has
-        // not saved. The next attempt would save them together with its own, so the activation has
-        // to end even if the turn has written nothing.
-        let is_deduplicated =
-            !dedup_ops.is_empty() || matches!(self.keyed, Some(KeyedCall::First(_)));
         let held_writes = match (&result, end) {
             (Ok(response), _) if is_success(response) => {
                 if let Some(KeyedCall::First(key)) = &self.keyed {
@@ -82,9 +77,8 @@ impl GatedTurn {
                 }
                 HeldWrites::Commit(dedup_ops)
             }
-            // The handler may still run, and write.
-            (_, TurnEnd::Lost | TurnEnd::Cut) => HeldWrites::Discard,
-            (_, TurnEnd::Done) if is_deduplicated => HeldWrites::Discard,
+            // The handler may still run and write, or its SDK may keep changes in memory.
+            (_, TurnEnd::Failed | TurnEnd::Lost | TurnEnd::Cut) => HeldWrites::Discard,
             (_, TurnEnd::Done | TurnEnd::NotDispatched) => HeldWrites::DiscardIfAny,
         };
         let outcome = TurnOutcome {

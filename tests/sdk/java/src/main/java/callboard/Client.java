@@ -103,7 +103,7 @@ public class Client {
 
       boolean failed = false;
       try {
-        frodo.invokeMethod("fail").block();
+        builder.build(new ActorId("gollum")).invokeMethod("fail").block();
       } catch (RuntimeException expected) {
         failed = true;
       }
