@@ -118,8 +118,10 @@ backup:
   keep: 168h
   # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID.
   credentialsSecret: ""
-  # A Secret with the encryption key under the name `key`. Without it, backups leave secrets out.
+  # A Secret with the encryption key under the name `key`. Required, unless withoutSecrets is true.
   keySecret: ""
+  # Back up without a key, and so without accounts, tokens, products and apps.
+  withoutSecrets: false
 
 injector:
   enabled: true

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use callboard_backup::continuous_backup::ContinuousBackup;
-use callboard_backup::{BackupUrl, KEY_VARIABLE};
+use callboard_backup::{BackupUrl, KEY_VARIABLE, SECRETS};
 use callboard_config::BackupConfig;
 
 use super::flag_reader::FlagReader;
@@ -59,6 +59,14 @@ pub fn read(reader: &mut FlagReader<'_>) -> Option<BackupConfig> {
         key: reader.env.get(KEY_VARIABLE).map(str::to_owned),
     };
 
+    let has_key = config.key_file.is_some() || config.key.is_some();
+    if !has_key && !reader.switch("backup-without-secrets", false) {
+        let problem = format!(
+            "give --backup-key-file, with a key from `openssl rand -base64 32`. Or give \
+             --backup-without-secrets, to leave out {SECRETS}"
+        );
+        reader.errors.add("--backup-to", problem);
+    }
     if let Err(error) = ContinuousBackup::open(&config) {
         // The message leaves out the value, because the URL may contain a secret.
         reader.errors.add("--backup-to", error.to_string());
@@ -125,17 +133,19 @@ mod tests {
     fn a_backup_that_could_not_work_stops_the_start() {
         let to = ("backup-to", "/backups");
         assert_eq!(read_flags(&[]), Ok(None));
+        assert!(read_flags(&[to]).unwrap_err().contains("--backup-key-file"));
+        let keyless = ("backup-without-secrets", "true");
         assert_eq!(
-            read_flags(&[to])
+            read_flags(&[to, keyless])
                 .unwrap()
                 .map(|config| (config.interval, config.retention)),
             Some((DAY, WEEK))
         );
         for flags in [
-            &[("backup-to", "")][..],
-            &[("backup-to", "ftp://user:s3cret@host/backups")],
+            &[("backup-to", ""), keyless][..],
+            &[("backup-to", "ftp://user:s3cret@host/backups"), keyless],
             &[("backup-keep", "1h")],
-            &[to, ("backup-every", "0s")],
+            &[to, keyless, ("backup-every", "0s")],
             &[to, ("backup-key-file", "")],
             &[to, ("backup-key-file", "/no/such/key")],
         ] {

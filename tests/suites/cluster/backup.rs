@@ -291,7 +291,8 @@ async fn a_backup_that_has_missed_writes_is_listed_with_its_gap() {
     let [usual, other] = directories
         .each_ref()
         .map(|directory| directory.path().to_str().expect("a path"));
-    let mut node = Setup::default().env(TO, usual).start().await;
+    let keyless = Setup::default().arg("--backup-without-secrets");
+    let mut node = keyless.env(TO, usual).start().await;
     for next in [other, usual] {
         node.post("/v1.0/state/statestore")
             .json(&json!([{"key": "k", "value": next}]))

@@ -87,7 +87,10 @@ async fn all_nodes_show_one_list_and_tell_the_nodes_of_one_app_apart() {
         ports::free()
     );
     let gateway = cluster
-        .join_with_args(&["--role=gateway", &nowhere], config)
+        .join_with_args(
+            &["--role=gateway", &nowhere, "--backup-without-secrets"],
+            config,
+        )
         .await;
     cluster.kill(2);
     until_counted(cluster.node(1), "node-down", 1).await;

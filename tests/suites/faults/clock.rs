@@ -102,9 +102,15 @@ async fn backups_go_on_after_a_clock_was_ahead_and_the_latest_one_is_restored() 
     let setup = Setup::default();
     let file = setup.home().join("clock");
     let url = setup.home().join("backups").display().to_string();
-    let mut node = faked(&library, &file, setup.arg(format!("--backup-to={url}")))
-        .ready()
-        .await;
+    let mut node = faked(
+        &library,
+        &file,
+        setup
+            .arg(format!("--backup-to={url}"))
+            .arg("--backup-without-secrets"),
+    )
+    .ready()
+    .await;
     let until_full = async |node: &Node, count: usize| {
         eventually(TIMEOUT, "another full backup", async || {
             let listed = node.run_command(&["backups", &url, "--json"]);

@@ -42,7 +42,10 @@ async fn hooks_outlast_a_restore_without_a_key_and_another_environment_file() {
     old.wait_all_respond("/shop?apikey=k", &(200, "marked".to_owned()))
         .await;
     let backup = path("backup").display().to_string();
-    run(&old.nodes[0], &["backup", &backup]);
+    let refused = old.nodes[0].run_command(&["backup", &backup]);
+    let reason = String::from_utf8_lossy(&refused.stderr);
+    assert!(reason.contains("give --key-file"), "{reason}");
+    run(&old.nodes[0], &["backup", &backup, "--without-secrets"]);
     drop(old);
 
     let port = ports::free();

@@ -159,6 +159,7 @@ async fn an_app_gets_no_credentials_of_the_bucket_of_its_node() {
             "--backup-to=s3://shop/b?endpoint=http://127.0.0.1:{}&region=us-east-1",
             ports::free()
         ))
+        .arg("--backup-without-secrets")
         .env("AWS_ACCESS_KEY_ID", "tester")
         .env("AWS_SECRET_ACCESS_KEY", "hidden")
         .env(

@@ -226,7 +226,11 @@ async fn workflows_go_on_after_an_import_of_an_export_or_of_a_data_directory() {
 async fn workflows_go_on_after_a_restore_of_the_changes_behind_a_base() {
     let setup = original();
     let url = setup.home().join("backups").display().to_string();
-    let source = setup.arg(format!("--backup-to={url}")).ready().await;
+    let source = setup
+        .arg(format!("--backup-to={url}"))
+        .arg("--backup-without-secrets")
+        .ready()
+        .await;
     until_saved(&source, TIMEOUT).await;
     let source = with_open_work(source).await;
     until_saved(&source, TIMEOUT).await;

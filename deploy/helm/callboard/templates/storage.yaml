@@ -125,6 +125,10 @@ spec:
             - --backup-keep={{ $backup.keep }}
             {{- if $backup.keySecret }}
             - --backup-key-file=/etc/callboard/backup/key
+            {{- else if $backup.withoutSecrets }}
+            - --backup-without-secrets
+            {{- else }}
+            {{- fail "set backup.keySecret. Or set backup.withoutSecrets, to leave accounts, tokens, products and apps out of backups" }}
             {{- end }}
             {{- end }}
             {{- range $storage.extraArgs }}

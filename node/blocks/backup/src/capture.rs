@@ -141,14 +141,21 @@ impl BackupSource for ClusterSource {
             match self.fetch_page(node, &peer_request).await {
                 Ok(wire::BackupRows { rows, next }) => {
                     let has_secrets = request.has_secrets;
-                    let mut records =
-                        decode_blocking(move || records::from_rows(log, &rows, has_secrets))
-                            .await?;
+                    let (mut records, omits_secrets) = decode_blocking(move || {
+                        let records = records::from_rows(log, &rows, has_secrets)?;
+                        let omits = records.len() < rows.len() && !has_secrets;
+                        Ok((records, omits && records::has_user_secrets(log, &rows)))
+                    })
+                    .await?;
                     if is_first_page {
                         records.extend(records::actor_types(&state));
                     }
                     let next = (!next.is_empty()).then(|| BASE64_URL_SAFE_NO_PAD.encode(&next));
-                    return Ok(BasePage { records, next });
+                    return Ok(BasePage {
+                        records,
+                        next,
+                        omits_secrets,
+                    });
                 }
                 Err(error) => last_error = error.to_string(),
             }

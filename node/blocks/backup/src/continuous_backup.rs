@@ -218,12 +218,6 @@ impl ContinuousBackup {
         source: ClusterSource,
         tasks: Tasks,
     ) {
-        if !self.0.store.is_encrypted() {
-            tracing::warn!(
-                "backups are not encrypted, so secrets are left out of them: give --backup-key-file"
-            );
-        }
-
         let cluster = cluster.to_string();
         let take_roles = async {
             let _is_late =

@@ -109,3 +109,7 @@ pub use store::BackupStore;
 pub use times::{rfc3339_micros, time_text};
 pub use url::BackupUrl;
 pub use writer::{BackupCut, BackupWriter};
+
+/// What a backup without a key leaves out, in words for the user.
+pub const SECRETS: &str = "the accounts of the registry, OAuth tokens, and the products, \
+                           developers, apps, maps and caches of the ingress";

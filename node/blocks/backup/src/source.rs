@@ -89,6 +89,9 @@ pub struct BasePage {
     pub records: Vec<BackupRecord>,
     /// The cursor of the next page, valid at any replica, or `None` on the last page.
     pub next: Option<String>,
+    /// Whether rows with secrets of the user were left out.
+    #[serde(default)]
+    pub omits_secrets: bool,
 }
 
 /// A request for the changes of the entries `after + 1 ..= until` of a log.

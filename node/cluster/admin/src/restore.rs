@@ -206,6 +206,8 @@ pub struct BasePageShape {
     pub records: Vec<serde_json::Value>,
     /// The `cursor` of the next page, or `None` on the last page.
     pub next: Option<String>,
+    /// Whether rows with secrets of the user were left out.
+    pub omits_secrets: bool,
 }
 
 /// A request for the changes of a log between two cuts.

@@ -12,7 +12,7 @@ use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::BackupAge;
 use callboard_admin::requests::GetStatus;
 use callboard_backup::driver::{self, DriverProgress};
-use callboard_backup::time_text;
+use callboard_backup::{SECRETS, time_text};
 use callboard_util::human;
 use clap::Args;
 use futures_util::future::join_all;
@@ -34,6 +34,9 @@ const FALLBACK_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct BackupArgs {
     #[command(flatten)]
     place: BackupPlaceArgs,
+    /// Without a key, leave out accounts, products, apps and tokens
+    #[arg(long)]
+    without_secrets: bool,
     #[command(flatten)]
     node: NodeSelector,
 }
@@ -45,7 +48,7 @@ pub async fn run(
 ) -> anyhow::Result<u8> {
     let store = args.place.open(context.env)?;
     let context = context.with_node(args.node);
-    let source = ApiSource::new(clients(&context).await?);
+    let source = ApiSource::new(clients(&context).await?, args.without_secrets);
     store
         .try_write()
         .await
@@ -83,12 +86,7 @@ pub async fn run(
         time_text(summary.last_cut),
     )?;
     if !store.is_encrypted() {
-        writeln!(
-            out,
-            "It is not encrypted, so secrets are left out: accounts of the registry, the \
-             environment of proxies with its keys, maps and caches, and OAuth tokens. With \
-             --key-file they are in it."
-        )?;
+        writeln!(out, "It is not encrypted, and leaves out {SECRETS}.")?;
     }
     print_forwarded(&summary.origin, out)?;
     Ok(0)

@@ -32,12 +32,15 @@ pub struct ApiSource {
     /// The id of the cluster that made the first cut. Later cuts are checked against it, because a
     /// node of a different cluster may get the port of a node that has stopped.
     cluster: OnceLock<String>,
+    /// Whether the user has agreed that a backup without a key leaves secrets out.
+    may_omit_secrets: bool,
 }
 
 impl ApiSource {
     /// Creates a source from `nodes`, which must all belong to one cluster.
-    pub fn new(nodes: Vec<OperatorClient>) -> Self {
+    pub fn new(nodes: Vec<OperatorClient>, may_omit_secrets: bool) -> Self {
         Self {
+            may_omit_secrets,
             nodes,
             failovers: AtomicUsize::new(0),
             cluster: OnceLock::new(),
@@ -83,7 +86,17 @@ impl BackupSource for ApiSource {
     }
 
     async fn scan(&self, request: &BaseScan) -> Result<BasePage, SourceError> {
-        self.call(ReadBackupRows {}, encode_request(request)?).await
+        let page: BasePage = self
+            .call(ReadBackupRows {}, encode_request(request)?)
+            .await?;
+        if page.omits_secrets && !self.may_omit_secrets {
+            return Err(SourceError::Refused(format!(
+                "the cluster has secrets, so give --key-file, with a key from `openssl rand -base64 \
+                 32`. Or give --without-secrets, to leave out {}",
+                callboard_backup::SECRETS
+            )));
+        }
+        Ok(page)
     }
 
     async fn changes(&self, request: &ChangeRange) -> Result<ChangePage, SourceError> {

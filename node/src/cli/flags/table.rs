@@ -664,9 +664,17 @@ pub static FLAGS: &[FlagSpec] = &[
         Value,
         Storage,
         "FILE",
-        "Key that encrypts backups; without one they lack secrets",
+        "Key that encrypts backups",
     )
     .env("CALLBOARD_BACKUP_KEY_FILE"),
+    FlagSpec::new(
+        "backup-without-secrets",
+        Switch,
+        Storage,
+        "",
+        "Back up without a key, and so without secrets",
+    )
+    .env("CALLBOARD_BACKUP_WITHOUT_SECRETS"),
     FlagSpec::new(
         "registry-port",
         ValuesOr("30100,30110"),

@@ -311,7 +311,11 @@ async fn all_metrics_of_the_dashboard_and_those_of_dapr_exist() {
                   spec: {pubsubname: pubsub, topic: orders, routes: {default: /orders}}\n";
     let setup = Setup::default().app(&app).resource("orders.yaml", orders);
     let node = setup
-        .args(&["--enable-mtls", "--backup-to=backups"])
+        .args(&[
+            "--enable-mtls",
+            "--backup-to=backups",
+            "--backup-without-secrets",
+        ])
         .ready()
         .await;
     ask(&node).await;

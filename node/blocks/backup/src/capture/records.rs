@@ -32,6 +32,13 @@ pub fn from_rows(
     Ok(records)
 }
 
+/// Whether any row is a secret that a cluster cannot make again, as it can the key of its tokens.
+pub fn has_user_secrets(log: PartitionId, rows: &[CapturedWrite]) -> bool {
+    let is_token_key = |row: &CapturedRow| matches!(row, CapturedRow::Registry(row) if keys::RegistryTable::TokenSecret.contains(&row.key));
+    let mut rows = rows.iter().flat_map(|row| CapturedRow::decode(log, row));
+    rows.any(|row| is_secret(&row) && !is_token_key(&row))
+}
+
 /// Decodes the changes of commands. A command that has changed only secrets may be left out.
 pub fn from_commands(
     log: PartitionId,

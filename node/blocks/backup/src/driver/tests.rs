@@ -169,6 +169,7 @@ impl BackupSource for CountingCluster {
             .into_iter()
             .collect();
         Ok(BasePage {
+            omits_secrets: false,
             records,
             next: found.map(|(key, _)| key.to_string()),
         })

@@ -44,6 +44,7 @@ fn the_bodies_of_a_backup_have_their_described_shapes() {
         has_secrets: true,
     });
     assert_shape::<BasePageShape>(BasePage {
+        omits_secrets: false,
         records: Vec::new(),
         next: Some("k".into()),
     });
