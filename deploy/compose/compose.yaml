@@ -8,7 +8,7 @@
 #
 # With `--profile metrics` after `docker compose`, localhost:3000 shows the metrics of the nodes.
 #
-# Every container in this network can join the cluster. Before you add others, see `callboard help security`.
+# Every container in this network can join the cluster. Before you add others, see `callboard help mtls`.
 x-node: &node
   image: callboard-demo
   build:
@@ -29,6 +29,7 @@ x-node: &node
     # Whichever of them starts first waits for the others; one cluster comes of it. Later starts find it there.
     - --bootstrap-expect=3
     - --join=node-1:50002,node-2:50002,node-3:50002
+    - --enable-mtls=false
     - --
     - callboard-demo
     - app

@@ -8,7 +8,8 @@
 //!   and `telemetry` start what they name; `registered` enters the node in the service registry.
 //! - Readiness: `ready` waits for the node's and `announcer` tells the user; `readiness` gossips
 //!   the app's.
-//! - Checks and warnings: `app_port`, `exposure`, `lone_sidecar` and `redis_warning`.
+//! - Checks and warnings: `app_port`, `exposure`, `lone_sidecar`, `redis_warning` and
+//!   `remote_components`.
 //! - Shutdown: `stop`.
 
 pub mod announcer;
@@ -21,6 +22,7 @@ mod readiness;
 mod ready;
 pub mod redis_warning;
 mod registered;
+mod remote_components;
 mod servers;
 mod sources;
 mod stop;
@@ -104,6 +106,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     let api_tls = api_tls_acceptor(&config, &tasks)?;
     let resources = follow_resources(&config, reload, &tasks)?;
     config.requires_bearer = resources.current().api_pipeline.requires_token();
+    config.lacks_data_dir &= !resources.current().are_all_in_memory();
     let process = ProcessContext {
         nodes: SameProcess::default(),
         shutdown,
@@ -175,6 +178,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
         exposure::LinkProtection::from_links(&node.cluster.joined.local.peers),
     );
     warn_about_in_memory_stores(&node);
+    remote_components::start(&node, data.path()).await;
     let metrics = telemetry::start(&node);
     let servers = RunningServers::start(&node, metrics, counts, listeners, api_tls.as_ref())?;
     node.phase.send_replace(NodePhase::Outbound);

@@ -23,6 +23,7 @@ mod command;
 mod command_groups;
 mod compose;
 mod dapr_lines;
+mod earlier_data;
 mod enrolment_flags;
 mod flag_reader;
 mod flags;

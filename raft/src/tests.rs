@@ -108,6 +108,7 @@ pub fn node_record() -> NodeRecord {
         protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
+        is_storage_by_choice: false,
         gateway: None,
     }
 }

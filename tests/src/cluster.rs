@@ -163,7 +163,9 @@ impl Cluster {
     /// Starts the app of a node, and returns it with the setup of that node.
     async fn start_app(&self, index: usize, config: Value) -> (App, Setup) {
         let app = App::bind(config, SocketAddr::new(self.app_ip, ports::free())).await;
-        let mut setup = Setup::new(&format!("app-{index}")).app(&app);
+        let mut setup = Setup::new(&format!("app-{index}"))
+            .app(&app)
+            .sharing_types();
         // On a small machine, a node beside an app has one worker thread. With more it has other
         // races, so each cluster gets nodes of both kinds.
         if index % 2 == 1 {

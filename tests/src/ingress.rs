@@ -96,6 +96,7 @@ impl IngressCluster {
         for index in 0..count {
             let port = ports::free();
             let mut setup = Setup::new(&format!("edge-{index}"))
+                .sharing_types()
                 .arg(format!("--ingress-port={port}"))
                 .arg("--role=storage");
             if let Some(first) = cluster.nodes.first() {

@@ -179,7 +179,10 @@ impl Lan {
             ],
         );
 
+        // A join token still switches mTLS on.
+        let has_mtls = setup.has_arg("--enable-mtls");
         setup
+            .arg(format!("--enable-mtls={has_mtls}"))
             .listen_on(Self::address(index))
             .wrapped_by(&["nsenter", &format!("--net=/proc/{holder_pid}/ns/net")])
     }

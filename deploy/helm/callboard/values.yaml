@@ -126,7 +126,7 @@ backup:
 injector:
   enabled: true
   replicas: 2
-  # Pods of these namespaces get a sidecar, and may enrol. Empty: the namespace of the release, where they can get the join token.
+  # Pods of these namespaces get a sidecar, and may enrol. Required. Leave out that of the release: pods there can get the join token.
   namespaces: []
   # An Issuer of cert-manager, as {name: ..., kind: ...}. Empty: the provisioner generates a certificate.
   issuerRef: {}
@@ -159,6 +159,9 @@ provisioner:
 sidecar:
   # The sidecar asks for DAPR_API_TOKEN, and the containers of the app get it. Dapr's SDKs send it.
   apiToken: true
+  # The built-in store and broker replace the servers that Components name, and begin empty. Otherwise such a Component
+  # fails its calls until its data is imported.
+  builtIn: false
   resources:
     requests: { cpu: 50m, memory: 64Mi }
   securityContext: {}

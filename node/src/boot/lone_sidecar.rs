@@ -11,8 +11,8 @@ use callboard_base::tasks::TaskKind;
 use callboard_cluster::SHARED_STORE;
 
 const ADVICE: &str = "in a Compose project, use the file that `callboard compose` prints; \
-    elsewhere give one node --advertise HOST, and the others --join HOST and an empty data \
-    directory; if this is the only sidecar, give it --standalone";
+    elsewhere give all one CALLBOARD_JOIN_TOKEN, one node --advertise HOST, and the others --join \
+    HOST and an empty data directory; if this is the only sidecar, give it --standalone";
 
 /// Starts a task that lists the problem for as long as it lasts.
 pub fn start(node: &Arc<NodeContext>) {

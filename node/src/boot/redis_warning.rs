@@ -1,4 +1,4 @@
-//! Warns about a Component of the type `state.redis` whose data was never imported. Its app would
+//! Warns about a Redis of this machine, as after `dapr init`, that was never imported. Its app would
 //! start with an empty store, while its data is still in Redis, because the built-in store serves
 //! all state Components. An import leaves an *import mark* in the cluster, which this module looks
 //! for.
@@ -10,7 +10,6 @@ use std::time::Duration;
 use callboard_api::NodeContext;
 use callboard_base::tasks::TaskKind;
 use callboard_cluster::import_mark;
-use callboard_os::data_dir::DataDirChoice;
 
 /// How often the import marks are requested, because their partition may have no owner yet.
 const MAX_ATTEMPTS: usize = 10;
@@ -27,12 +26,7 @@ pub fn start(node: &Arc<NodeContext>, directory: &Path) {
 }
 
 /// Warns from the recorded results alone. This is for `--check`, which contacts no cluster.
-pub fn check(stores: &[String], namespace: &str, data: &DataDirChoice) {
-    let imported: Vec<String> = data
-        .candidates()
-        .iter()
-        .flat_map(|path| import_mark::redis_imports(path))
-        .collect();
+pub fn check(stores: &[String], namespace: &str, imported: &[String]) {
     for store in stores.iter().filter(|store| !imported.contains(store)) {
         warn(store, namespace, "this node has seen no import of its data");
     }
@@ -69,7 +63,7 @@ async fn check_imports(node: &NodeContext, stores: &[String], directory: &Path) 
         };
 
         if let Some(is_imported) = response {
-            import_mark::record_redis_import(directory, store, is_imported);
+            import_mark::record_settled(directory, store, is_imported);
         }
         if response == Some(false) {
             warn(

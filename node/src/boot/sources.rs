@@ -20,6 +20,7 @@ pub(crate) fn resource_source(config: &Config) -> ResourceSource {
             .as_ref()
             .is_some_and(|app| app.protocol.is_grpc()),
         needs_default_store: config.default_store,
+        confirms_built_in: config.confirms_built_in,
         confirms_built_in_broker: config.confirms_built_in_broker,
         app_id: config.app_id.clone(),
         namespace: std::env::var("NAMESPACE")

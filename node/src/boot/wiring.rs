@@ -182,9 +182,8 @@ fn start_block_tasks(member: &ClusterMember, blocks: &BuildingBlocks) {
     );
     tasks.spawn(TaskKind::Service, "kept-traces", notices);
 
-    let namespace = joined.local.config.namespace.clone();
     let claims = type_claims::follow(
-        namespace,
+        joined.local.config.clone(),
         registry.names().clone(),
         app.clone(),
         tasks.clone(),

@@ -9,16 +9,29 @@
 use std::io::Write;
 use std::path::PathBuf;
 
+use callboard_cluster::keyring::TOKEN_FILE;
 use callboard_config::Config;
 use callboard_http::server::tls;
 use callboard_ingress_server::follow;
 use callboard_os::data_dir;
 use callboard_resources::Error as ResourceError;
 
+use super::cluster_flags::names_other_machine;
 use super::logging;
 use super::resolve::NodeLaunch;
 use super::usage_errors::UsageErrors;
 use crate::boot::exposure;
+
+/// Whether the node would join other machines with mTLS, but has no credential for that.
+fn lacks_join_token(launch: &NodeLaunch) -> bool {
+    let mtls = &launch.config.mtls;
+    let has_setting = mtls.token.is_some() || mtls.files.is_some() || mtls.enrolment.is_some();
+    let has_file = |directory: &PathBuf| directory.join(TOKEN_FILE).is_file();
+    mtls.enabled
+        && names_other_machine(&launch.config.join)
+        && !has_setting
+        && !launch.data.candidates().iter().any(has_file)
+}
 
 /// Runs all checks. Prints `ok` and returns exit code 0 if they find no error.
 ///
@@ -36,6 +49,16 @@ pub fn run(launch: &NodeLaunch, mut errors: UsageErrors) -> Result<u8, UsageErro
         && let Err(error) = data_dir::check(&launch.data, &launch.config.cluster)
     {
         errors.add_error(error);
+    }
+    if errors.is_empty()
+        && let Err(error) = super::earlier_data::check(&launch.data, &launch.config)
+    {
+        errors.add_error(error);
+    }
+    if lacks_join_token(launch) {
+        let remedy = "a node needs it to reach other machines; see `callboard help mtls`, or give \
+                      --enable-mtls=false";
+        errors.add("CALLBOARD_JOIN_TOKEN", remedy);
     }
     if let Some(child) = launch.child.as_ref().filter(|child| child.is_missing()) {
         errors.add(child.program.to_string_lossy(), "there is no such program");
@@ -105,11 +128,18 @@ fn check_resources(launch: &NodeLaunch, usage_errors: &mut UsageErrors) -> usize
             for fault in report.faults {
                 usage_errors.add(fault.subject, fault.reason);
             }
-            crate::boot::redis_warning::check(
-                &report.redis_stores,
-                &config.namespace,
-                &launch.data,
-            );
+            // Only a node can ask the cluster which Components have data, so use its record.
+            let directories = launch.data.candidates();
+            let settled: Vec<_> = directories
+                .iter()
+                .flat_map(|path| callboard_cluster::import_mark::settled_components(path))
+                .collect();
+            for component in &report.unchosen {
+                if !settled.contains(&component.name) {
+                    usage_errors.add_error(component.clone());
+                }
+            }
+            crate::boot::redis_warning::check(&report.redis_stores, &config.namespace, &settled);
             return report.ignored;
         }
         Err(first_error) => first_error,

@@ -2,13 +2,13 @@
 //!
 //! Every machine that can reach the peer and gossip ports can connect to them. So these ports are
 //! on the loopback address until the user names another machine: by `--join`, by the address that
-//! other nodes use, or by the address to listen on.
+//! other nodes use, or by the address to listen on. From then on, mTLS is the default.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use callboard_config::secrets::KubernetesAccess;
-use callboard_config::{CertificateFiles, Config, MtlsConfig, NodeRole, PortConfig, PortPurpose};
+use callboard_config::{CertificateFiles, MtlsConfig, NodeRole, PortConfig};
 use callboard_network::mtls::token;
 use callboard_os::env::ProcessEnv;
 
@@ -173,36 +173,13 @@ pub fn mtls(reader: &mut FlagReader<'_>) -> MtlsConfig {
 
     MtlsConfig {
         enabled: reader.switch("enable-mtls", false),
+        is_implied: false,
         token: token.and_then(Result::ok),
         files,
         permissive,
         enrolment: enrolment_flags::applicant(reader),
         issuer: enrolment_flags::issuer(reader),
     }
-}
-
-/// Applies `spec.mtls.enabled` of the Configuration, and returns a notice for the log.
-///
-/// Many example files have it, and self-hosted Dapr ignores it. A cluster cannot switch encryption
-/// off again. So it counts only if other machines can reach the peer port.
-pub fn apply_configured_mtls(config: &mut Config) -> Option<String> {
-    // A file that cannot be read is ignored here, because the start reports it.
-    let is_wanted =
-        callboard_resources::wants_mtls(&config.configurations, |name| std::env::var(name).ok())
-            .unwrap_or(false);
-    if !is_wanted || config.mtls.is_wanted() {
-        return None;
-    }
-
-    config.mtls.enabled = config.is_reachable(PortPurpose::Peer);
-    let effect = match config.mtls.enabled {
-        true => {
-            "counts as --enable-mtls, since other machines can reach this node; \
-             --enable-mtls=false overrides it"
-        }
-        false => "does not encrypt the links, since they stay on this machine; --enable-mtls does",
-    };
-    Some(format!("spec.mtls.enabled of the Configuration {effect}"))
 }
 
 /// Returns the addresses on which other nodes can connect.
@@ -216,18 +193,19 @@ pub fn peer_listen(
         return addresses;
     }
 
-    let hosts = join.iter().filter_map(|address| {
-        let (host, _port) = address.rsplit_once(':')?;
-        Some(host)
-    });
-    let stays_on_machine = hosts.chain(advertise).all(is_loopback_host);
-    if !stays_on_machine {
+    if names_other_machine(join) || !advertise.is_none_or(is_loopback_host) {
         callboard_config::all_interfaces()
     } else if apis.iter().any(IpAddr::is_loopback) {
         apis.iter().copied().filter(IpAddr::is_loopback).collect()
     } else {
         callboard_config::loopback()
     }
+}
+
+/// Whether any of the addresses of `--join` is not a loopback address.
+pub fn names_other_machine(join: &[String]) -> bool {
+    let mut hosts = join.iter().filter_map(|address| address.rsplit_once(':'));
+    hosts.any(|(host, _port)| !is_loopback_host(host))
 }
 
 /// Whether this is an IP address or could be a host name.

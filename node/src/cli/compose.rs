@@ -14,11 +14,16 @@ mod sidecar;
 mod syntax;
 
 use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder};
 use std::io::Write;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
 use anyhow::ensure;
+use callboard_network::mtls::token;
+use callboard_os::data_dir;
 use callboard_os::env::ProcessEnv;
+use callboard_types::key_hash;
 use notes::{ComposeNotes, ComposeRemedy};
 use project::{ComposeProject, ComposeService};
 use serde_json::{Map, Value, json};
@@ -29,7 +34,7 @@ const VOLUME: &str = "callboard-data";
 const CONTROL_PLANE: [&str; 3] = ["placement", "scheduler", "sentry"];
 const HEADER: &str = "\
 # Runs this project on Callboard. Give it to `docker compose` as the last -f, after all other files.
-# Unless CALLBOARD_JOIN_TOKEN is set, every container in its networks can join the cluster.
+# The join token gives access to all data. To keep it out of this file, set CALLBOARD_JOIN_TOKEN in .env, and make the file again.
 # See `callboard help compose`.
 ";
 
@@ -41,7 +46,7 @@ const HEADER: &str = "\
 pub fn run(files: &[PathBuf], image: &str, env: &ProcessEnv) -> anyhow::Result<String> {
     let project = ComposeProject::read(files, env)?;
     let mut notes = ComposeNotes::default();
-    let file = build_override(&project, image, &mut notes);
+    let file = build_override(&project, image, &join_token(&project, env), &mut notes);
 
     let notes = notes.to_string();
     // The file has the notes too, so a closed stderr loses nothing.
@@ -55,9 +60,33 @@ pub fn run(files: &[PathBuf], image: &str, env: &ProcessEnv) -> anyhow::Result<S
     Ok(text + &serde_yaml_ng::to_string(&file?)?)
 }
 
+/// Returns the value of `CALLBOARD_JOIN_TOKEN` in the override. The user's data directory remembers
+/// a generated token, because the project's volume accepts no other one.
+fn join_token(project: &ComposeProject, env: &ProcessEnv) -> String {
+    if project.has_variable("CALLBOARD_JOIN_TOKEN") {
+        return "${CALLBOARD_JOIN_TOKEN:?set it to the join token of the cluster}".to_owned();
+    }
+
+    let path = fs::canonicalize(project.directory().join(".")).unwrap_or_default();
+    // No cluster has a name that begins with a dot.
+    let directory = data_dir::user_data_root(env).join(".compose-tokens");
+    let hash = key_hash("", "", &path.to_string_lossy());
+    let file = directory.join(format!("{hash:016x}"));
+    let token = fs::read_to_string(&file).unwrap_or_else(|_| {
+        let token = token::encode(&token::generate());
+        // Without a home directory, only the override has it.
+        let mut private = DirBuilder::new();
+        let created = private.recursive(true).mode(0o700).create(&directory);
+        let _ = created.and_then(|()| fs::write(&file, &token));
+        token
+    });
+    format!("${{CALLBOARD_JOIN_TOKEN:-{token}}}")
+}
+
 fn build_override(
     project: &ComposeProject,
     image: &str,
+    join_token: &str,
     notes: &mut ComposeNotes,
 ) -> anyhow::Result<Value> {
     ensure!(
@@ -91,11 +120,6 @@ fn build_override(
          with -f, and see `callboard help compose`"
     );
 
-    // Compose takes a variable without a value from the user's environment, if it is set there.
-    let join_token = sidecars.iter().any(ComposeSidecar::wants_mtls).then_some(
-        "${CALLBOARD_JOIN_TOKEN:?the project enables mTLS, so set it to the output of callboard token --generate}",
-    );
-
     let mut services = Map::new();
     services.insert(
         STORAGE_SERVICE.to_owned(),
@@ -103,7 +127,12 @@ fn build_override(
     );
     for sidecar in &sidecars {
         components::check(sidecar, notes);
-        services.insert(sidecar.service.name.to_owned(), sidecar.to_gateway());
+        let mut gateway = sidecar.to_gateway();
+        if !sidecar.config.confirms_built_in {
+            // Compose takes a variable without a value from `.env`, if it is set there.
+            gateway["environment"]["CALLBOARD_BUILT_IN"] = Value::Null;
+        }
+        services.insert(sidecar.service.name.to_owned(), gateway);
     }
     for service in services.values_mut() {
         service["image"] = json!(image);

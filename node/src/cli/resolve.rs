@@ -24,7 +24,9 @@ use app_flags::app;
 use callboard_actors_core::missed;
 use callboard_base::held;
 use callboard_config::metrics::MetricsSpec;
-use callboard_config::{Config, HttpConfig, NodeRole, ServerCertificate, ShutdownConfig};
+use callboard_config::{
+    Config, HttpConfig, NodeRole, PortPurpose, ServerCertificate, ShutdownConfig,
+};
 use callboard_os::discovery::RunTemplate;
 use callboard_os::env::ProcessEnv;
 use callboard_os::program_name::ProgramName;
@@ -71,9 +73,6 @@ pub struct NodeLaunch {
     pub worker_threads: Option<usize>,
     /// Whether to only check the settings and start nothing (`--check`).
     pub check_only: bool,
-    /// Whether `--enable-mtls` is given, with either value. It takes precedence over a
-    /// Configuration.
-    pub has_mtls_flag: bool,
     /// Warnings to log once logging has started.
     pub notices: Vec<String>,
     /// Informational messages to log once logging has started.
@@ -137,6 +136,10 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
     port_flags::prefer_join_port(reader, &mut config);
     check_config(reader, &config);
     enrolment_flags::check(reader, &config);
+    if reader.flags.text("enable-mtls").is_none() && !config.mtls.is_wanted() {
+        config.mtls.is_implied = config.is_reachable(PortPurpose::Peer);
+        config.mtls.enabled = config.mtls.is_implied;
+    }
 
     let log = log_settings(reader, &config.app_id);
     let logs = log_plan(reader);
@@ -156,7 +159,6 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
         template,
         worker_threads,
         check_only,
-        has_mtls_flag: reader.flags.has("enable-mtls"),
         notices: std::mem::take(&mut reader.notices),
         remarks: std::mem::take(&mut reader.remarks),
         implicit_files: Vec::new(),
@@ -187,11 +189,19 @@ fn read_config(
     let peer_listen = cluster_flags::peer_listen(reader, &http.listen, &join, advertise.as_deref());
     let metrics_listen = metrics_listen(reader, &http);
 
-    let data = choose_data_dir(reader, &cluster, &node_name, &join, advertise.as_deref());
+    let data = choose_data_dir(
+        reader,
+        &cluster,
+        &node_name,
+        &join,
+        advertise.as_deref(),
+        role,
+    );
     // A cluster name from the environment does not count: a project may export it for all commands,
     // and the ephemeral nodes of its tests must not join that cluster.
     let names_cluster = !join.is_empty() || reader.flags.is_explicit("cluster");
 
+    let wants_name_owners = reader.switch("name-owners", false);
     let base = Config::new(&app_id);
     let config = Config {
         namespace: reader
@@ -212,6 +222,7 @@ fn read_config(
         commit_at_turn_end: reader.flags.list("commit-at-turn-end"),
         resources: reader.paths("resources-path"),
         confirms_built_in_broker: reader.switch("built-in-broker", false),
+        confirms_built_in: reader.switch("built-in", false),
         configurations: reader.paths("config"),
         has_explicit_configuration: !reader.paths("config").is_empty(),
         ignored_middleware: reader.flags.list("ignore-middleware"),
@@ -221,7 +232,8 @@ fn read_config(
             .flags
             .has("enable-api-logging")
             .then(|| reader.switch("enable-api-logging", false)),
-        wants_name_owners: reader.switch("name-owners", false),
+        wants_name_owners,
+        shares_actor_types: !wants_name_owners && reader.flags.text("name-owners").is_some(),
         sync_log: !reader.switch("unsafe-no-sync", false),
         data_check_interval: reader.duration("data-check-interval", base.data_check_interval),
         transfer_rate: at_least_a_mebibyte(reader, "transfer-rate", base.transfer_rate),
@@ -292,6 +304,15 @@ fn check_config(reader: &mut FlagReader<'_>, config: &Config) {
         reader.reject(
             "registry-scope",
             "with --name-owners, the domain is the namespace: write that, or default",
+        );
+    }
+
+    if config.is_reachable(PortPurpose::Registry) && !reader.flags.has("registry-accounts") {
+        reader.errors.add(
+            "--registry-accounts",
+            "other machines can reach the registry, so give this flag, with a password in \
+             CALLBOARD_REGISTRY_ROOT_PASSWORD. --registry-accounts=false lets anyone read and \
+             change it",
         );
     }
 

@@ -18,7 +18,7 @@ use callboard_os::{app_dir, app_process, data_dir, env, listeners, port_holder};
 
 use super::command::CliAction;
 use super::usage_errors::UsageErrors;
-use super::{cluster_flags, command, home, logs, resolve};
+use super::{command, earlier_data, home, logs, resolve};
 use crate::boot::{NodeStart, announcer};
 
 /// Reads the command line of a node, and takes its data directory and its ports, but changes
@@ -55,7 +55,9 @@ pub(super) fn prepare(
         registry: config.registry.has_own_ports(),
     });
 
+    earlier_data::check(&launch.data, &config)?;
     let data = data_dir::hold(&launch.data, &config.cluster, callboard_raft::held_groups)?;
+    earlier_data::record_app(&data, &config);
     let app_dir = app_dir::hold(&launch.data, &config)
         .context("make the folder for the notes about the app")?;
     config.data = if data.is_ephemeral() {
@@ -142,9 +144,9 @@ fn log_start(config: &Config, listeners: &listeners::BoundListeners, data: &data
 }
 
 /// Chooses a temporary directory if the default one does not exist and cannot be made. Users of
-/// containers often have no home directory, and Dapr's sidecar needs none. But a directory that
-/// exists may have data of an earlier start: without it the app would begin empty, and lose its new
-/// writes at the end. A node that holds data for a cluster needs its directory, too.
+/// containers often have no home directory, and Dapr's sidecar needs none. Such a node passes calls
+/// on, but stores nothing of apps itself. A directory that exists may have data of an earlier start,
+/// so the node needs it. So does a node that holds data for a cluster.
 fn fall_back_to_ephemeral(launch: &mut resolve::NodeLaunch) {
     let holds_data = match launch.config.role {
         Some(NodeRole::Storage) => true,
@@ -162,8 +164,9 @@ fn fall_back_to_ephemeral(launch: &mut resolve::NodeLaunch) {
         && !path.exists()
     {
         launch.notices.push(format!(
-            "{error}. What this node stores is gone when it ends"
+            "{error}. Until then, this node refuses the writes that it would have to store"
         ));
+        launch.config.lacks_data_dir = true;
         launch.data = DataDirChoice::Ephemeral;
     }
 }
@@ -230,11 +233,6 @@ pub(super) fn resolve_launch(
         env::protect_bucket_variables(&backup.variables);
     }
     home::add_default_files(&mut launch, env, program);
-    if !launch.has_mtls_flag {
-        launch
-            .notices
-            .extend(cluster_flags::apply_configured_mtls(&mut launch.config));
-    }
     // A user who sets `XDG_DATA_HOME` expects `callboard` to store its data there, so it gets no
     // fallback. Under Dapr's program names the node must start anyway, as Dapr does.
     if program != ProgramName::Callboard || env.get("XDG_DATA_HOME").is_none() {
@@ -352,28 +350,6 @@ mod tests {
             settled(&[("join", "board"), ("role", "gateway")], file.path()).data,
             DataDirChoice::Ephemeral
         );
-    }
-
-    #[test]
-    fn mtls_of_a_configuration_counts_if_other_machines_reach_the_node() {
-        let home = tempfile::tempdir().unwrap();
-        let file = home.path().join("c.yaml");
-        std::fs::write(&file, "spec: {mtls: {enabled: true}}").unwrap();
-        for (advertise, is_wanted) in [("localhost", false), ("board-0", true)] {
-            let launch = settled(
-                &[("config", file.to_str().unwrap()), ("advertise", advertise)],
-                home.path(),
-            );
-            assert_eq!(launch.config.mtls.enabled, is_wanted, "{advertise}");
-            assert!(
-                launch
-                    .notices
-                    .iter()
-                    .any(|notice| notice.contains("spec.mtls")),
-                "{:?}",
-                launch.notices
-            );
-        }
     }
 
     #[test]

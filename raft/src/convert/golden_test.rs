@@ -107,6 +107,7 @@ fn node() -> NodeRecord {
         protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
+        is_storage_by_choice: false,
         gateway: None,
     }
 }

@@ -178,6 +178,7 @@ impl ToDisk<disk::NodeRecord> for NodeRecord {
             weight: if self.weight == 1 { 0 } else { self.weight },
             protocol: self.protocol,
             wants_name_owners: self.wants_name_owners,
+            is_storage_by_choice: self.is_storage_by_choice,
             operator_secret: self.operator_secret.as_ref().map(ToDisk::to_disk),
             gateway: self.gateway.as_ref().map(ToDisk::to_disk),
         }
@@ -208,6 +209,7 @@ impl FromDisk<disk::NodeRecord> for NodeRecord {
             protocol,
             operator_secret,
             wants_name_owners,
+            is_storage_by_choice,
             gateway,
         } = record;
         let operator_secret = operator_secret.map(OperatorSecret::from_disk).transpose()?;
@@ -223,6 +225,7 @@ impl FromDisk<disk::NodeRecord> for NodeRecord {
             protocol,
             operator_secret,
             wants_name_owners,
+            is_storage_by_choice,
             gateway: gateway.map(GatewayIdentity::from_disk).transpose()?,
         })
     }

@@ -170,6 +170,7 @@ impl SimCluster {
              --standalone --role={role} --dapr-http-port={API_PORT} \
              --dapr-listen-addresses=127.0.0.1 --enable-metrics=false --store-memory=64Mi \
              --dapr-internal-grpc-port={PEER_PORT} --dapr-internal-grpc-listen-address={ip} \
+             --enable-mtls=false \
              --partitions={} --auto-split={} --replicas={} --reads={} \
              --orphan-timeout={ORPHAN_TIMEOUT:?}",
             Self::data_dir(host).display(),

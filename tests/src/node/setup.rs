@@ -200,6 +200,17 @@ impl Setup {
         self
     }
 
+    /// Removes an argument that was added before.
+    pub fn without_arg(mut self, arg: &str) -> Self {
+        self.args.retain(|added| added != arg);
+        self
+    }
+
+    /// Lets the app host the same actor types as apps with other ids.
+    pub fn sharing_types(self) -> Self {
+        self.arg("--name-owners=false")
+    }
+
     /// Binds all of the node's ports to `host`.
     pub fn listen_on(mut self, host: IpAddr) -> Self {
         self.host = host;
@@ -272,6 +283,12 @@ impl Setup {
         } else {
             self.arg(flag)
         }
+    }
+
+    /// Defines `statestore` with the type in which a `partitionKey` selects a partition.
+    pub fn with_partition_keys(self) -> Self {
+        let store = component("statestore", "state.callboard", &[]);
+        self.resource("statestore.yaml", &store)
     }
 
     /// Adds a Configuration file with this `spec`. If one with this name exists, its text is

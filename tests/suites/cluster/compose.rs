@@ -126,11 +126,13 @@ impl ComposeStage {
 
         let mut command = self.entrypoint(index);
         command.args(words.as_array().unwrap().iter().filter_map(Value::as_str));
-        command.envs(
-            variables
-                .iter()
-                .filter_map(|(name, value)| Some((name, value.as_str()?))),
-        );
+        for (name, value) in variables {
+            let value = value.as_str().unwrap_or_else(|| from_user(name));
+            let default = value
+                .strip_suffix('}')
+                .and_then(|rest| rest.split_once(":-"));
+            command.env(name, default.map_or(value, |(_, default)| default));
+        }
         Process::start(&mut command, &self.containers[index].home().join("log"))
     }
 
@@ -156,6 +158,12 @@ impl ComposeStage {
             .expect(204);
         assert_eq!(until_served(MAIL, "state/shared/tea").await, "3");
     }
+}
+
+/// The value of a variable that Compose takes from the user's environment.
+fn from_user(name: &str) -> &'static str {
+    assert_eq!(name, "CALLBOARD_BUILT_IN");
+    "true"
 }
 
 fn api(index: usize, method: &str, path: &str) -> TestRequest {
@@ -218,10 +226,14 @@ async fn a_sidecar_says_that_it_is_alone_until_another_joins_its_host() {
     };
     let is_listed = || stage.exec(SHOP, &["status"]).contains("sidecar-alone");
 
-    let shop = stage.up(
-        SHOP,
-        &json!({"environment": {"CALLBOARD_ADVERTISE": "shop"}}),
-    );
+    let token = stage.exec(SHOP, &["token", "--generate"]);
+    let service = |host: &str, join: &str| {
+        json!({"environment": {
+            "CALLBOARD_ADVERTISE": host, "CALLBOARD_JOIN": join,
+            "CALLBOARD_JOIN_TOKEN": token.trim(), "CALLBOARD_BUILT_IN": "true",
+        }})
+    };
+    let shop = stage.up(SHOP, &service("shop", ""));
     until_served(SHOP, "healthz").await;
     eventually(TIMEOUT, "the problem", async || is_listed().then_some(())).await;
     assert!(
@@ -230,8 +242,7 @@ async fn a_sidecar_says_that_it_is_alone_until_another_joins_its_host() {
         shop.log()
     );
 
-    let variables = json!({"CALLBOARD_ADVERTISE": "mail-dapr", "CALLBOARD_JOIN": "shop"});
-    let _mail = stage.up(MAIL, &json!({ "environment": variables }));
+    let _mail = stage.up(MAIL, &service("mail-dapr", "shop"));
     stage.expect_calls_events_and_state_to_cross().await;
     eventually(TIMEOUT, "its end", async || (!is_listed()).then_some(())).await;
 }

@@ -226,6 +226,7 @@ async fn partitions_whose_replicas_live_serve_without_a_majority_of_the_meta_gro
             .first()
             .map(|first| format!("--join={}", first.peer()));
         let setup = Setup::new(&format!("app-{at}"))
+            .sharing_types()
             .app(app)
             .arg("--replicas=1");
         nodes.push(join.into_iter().fold(setup, Setup::arg).ready().await);

@@ -200,7 +200,9 @@ async fn nodes_that_start_together_form_one_cluster_and_one_of_them_can_recover_
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_are_killed_during_bootstrap_still_form_one_cluster() {
     for round in 0..12_u64 {
-        let setups: Vec<_> = (0..3).map(|at| Setup::new(&format!("app-{at}"))).collect();
+        let setups: Vec<_> = (0..3)
+            .map(|at| Setup::new(&format!("app-{at}")).sharing_types())
+            .collect();
         let all = setups
             .iter()
             .map(|setup| setup.peer().to_string())
@@ -510,4 +512,17 @@ async fn after_the_loss_of_all_any_two_of_three_serve_and_one_without_its_disk_i
         after.len() == 4 && before.iter().all(|node| after.contains(node)),
         "{before:?} {after:?}"
     );
+}
+
+#[tokio::test]
+async fn beside_a_node_with_the_storage_role_a_host_without_a_role_stays_a_gateway() {
+    let mut cluster = Cluster::from_members(&[(&["--role=storage"], json!({}))]).await;
+    let host = cluster.join(json!({"entities": [CAT]})).await;
+    cluster.node(host).call(CAT, "tom", "who").await.expect(200);
+
+    // A node changes its role right after it has registered its types, so a later start sees that.
+    cluster.node_mut(host).restart_ready().await;
+    cluster.node(host).call(CAT, "tom", "who").await.expect(200);
+    let nodes = cluster.node(0).get("/cluster/v1/nodes").send().await;
+    assert_eq!(nodes.expect(200).text().matches("\"storage\"").count(), 1);
 }

@@ -63,6 +63,7 @@ async fn a_node_that_joins_through_a_gateway_lists_itself_from_its_first_answer(
     let join = format!("--join={}", cluster.node(1).peer());
     for round in 0..4 {
         let node = Setup::new(&format!("late-{round}"))
+            .sharing_types()
             .args(GATEWAY)
             .arg(&join)
             .spawn();

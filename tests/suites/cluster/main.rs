@@ -30,6 +30,7 @@ mod parked;
 mod partition_keys;
 mod problems;
 mod reads;
+mod remote_components;
 mod retries;
 mod rolling;
 mod routing;

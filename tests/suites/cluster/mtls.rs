@@ -8,6 +8,7 @@ use std::process::{Command, Output};
 use callboard_tests::app::App;
 use callboard_tests::binary::callboard;
 use callboard_tests::cluster::{Cluster, ids};
+use callboard_tests::lan::Lan;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, SanType};
@@ -202,6 +203,7 @@ async fn one_flag_encrypts_and_nodes_of_one_user_on_one_machine_still_find_each_
     let runtime = shared.path().to_string_lossy().into_owned();
     let local = |name: &str| {
         Setup::new(name)
+            .sharing_types()
             .app(&app)
             .arg("--standalone=false")
             .env("XDG_RUNTIME_DIR", &runtime)
@@ -254,6 +256,7 @@ async fn nodes_that_start_together_need_a_token_in_common() {
     let token = printed(None, &["--generate"]).await;
     let setups = ["a", "b", "c"].map(|name| {
         Setup::new(name)
+            .sharing_types()
             .arg("--bootstrap-expect=3")
             .env(TOKEN, &token)
     });
@@ -489,4 +492,25 @@ async fn mtls_is_switched_on_node_by_node_and_no_call_fails() {
         .wait_log("this cluster encrypts its links", TIMEOUT)
         .await;
     assert_eq!(printed(Some(cluster.node(0)), &[]).await, given);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reachable_node_has_mtls_by_default_unless_its_cluster_has_been_open() {
+    const OPEN: &str = "--enable-mtls=false";
+    let Some(lan) = Lan::enter().await else {
+        return;
+    };
+    let closed = lan.attach(0, Setup::new("shop")).without_arg(OPEN);
+    let closed = closed.ready().await;
+    let join = format!("--join={}", closed.peer());
+    let stranger = lan.attach(1, Setup::new("stranger").arg(join)).spawn();
+    stranger.wait_log("mTLS", TIMEOUT).await;
+    assert!(!stranger.log().contains("joined the cluster"));
+
+    let mut open = lan.attach(2, Setup::new("till")).ready().await;
+    open.kill();
+    open.reconfigure(|setup| setup.without_arg(OPEN));
+    open.respawn();
+    assert!(!open.wait_exit(TIMEOUT).await.success());
+    assert!(open.log().contains("To go on like that"), "{}", open.log());
 }

@@ -9,11 +9,19 @@ mod stores;
 mod transactions;
 
 use callboard_tests::http::{TestResponse, encode};
-use callboard_tests::node::Node;
+use callboard_tests::node::{Node, Setup};
 use serde_json::Value;
+use tokio::sync::OnceCell;
 
 /// The store that exists without any file.
 pub const STORE: &str = "statestore";
+
+/// Returns a shared node whose [`STORE`] has the type that keeps partition keys apart.
+pub async fn partitioned_node() -> &'static Node {
+    static NODE: OnceCell<Node> = OnceCell::const_new();
+    NODE.get_or_init(|| Setup::default().with_partition_keys().ready())
+        .await
+}
 
 pub fn path(store: &str, key: &str) -> String {
     format!("/v1.0/state/{}/{}", encode(store), encode(key))

@@ -39,7 +39,7 @@ async fn on_disks(sizes: &'static [usize]) -> (Cluster, Vec<Disk>) {
     let prepare = move |at: usize, setup: Setup| {
         let (disk, setup) = Disk::mount(setup, &format!("{}m", sizes[at]));
         mounted.lock().push(disk);
-        setup
+        setup.with_partition_keys()
     };
     let configs = vec![json!({"entities": [KIND]}); sizes.len()];
     let cluster = Cluster::with_setup(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
@@ -206,7 +206,7 @@ async fn retained_events_give_way_on_a_small_disk() {
     let app = App::plain().await;
     app.respond_with("/read", 200, "");
     let setup = subscribed(
-        Setup::new("reader").app(&app),
+        Setup::new("reader").app(&app).with_partition_keys(),
         "read",
         json!({"rawPayload": "true"}),
     );

@@ -84,7 +84,9 @@ async fn two_nodes_without_acknowledged_writes_wait_for_the_one_that_has_them() 
     let (whole, behind, cut) = (0, 1, 2);
     let rounds = dose(ROUNDS, 1).min(4);
     for round in 0..rounds {
-        let mut cluster = Cluster::start(3, &[KIND]).await;
+        let configs = vec![json!({"entities": [KIND]}); 3];
+        let prepare = |_, setup: Setup| setup.with_partition_keys();
+        let mut cluster = Cluster::with_setup(&configs, [127, 0, 0, 1].into(), prepare).await;
         let keys = ids("key", KEYS);
         cluster.kill(behind);
         let position = LogPosition::of(&cluster.node(cut).data());
@@ -118,7 +120,7 @@ async fn two_nodes_without_acknowledged_writes_wait_for_the_one_that_has_them() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_node_whose_log_has_lost_its_end_refuses_to_start_and_names_the_way_out() {
-    let mut node = Setup::default().start().await;
+    let mut node = Setup::default().with_partition_keys().start().await;
     let (kept, lost) = (ids("kept", 5), ids("lost", 5));
     save(&node, &kept).await;
     let position = LogPosition::of(&node.data());

@@ -1,6 +1,6 @@
 //! Nodes with a directory of their own beside nodes that share a store.
 
-use callboard_tests::node::Setup;
+use callboard_tests::node::{Node, Setup};
 use callboard_tests::together::expect_ready_and_reachable;
 use callboard_tests::wait::{TIMEOUT, eventually};
 
@@ -97,4 +97,52 @@ async fn adding_and_removing_the_advertise_flag_keeps_the_data() {
     wait_until_reachable(cart.node.http(), "shop").await;
     shop.stop().await;
     assert_seeded_data(cart.node.http(), &["cart", "shop"], &[&cart.app]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn adding_a_node_name_keeps_the_data_and_adding_join_is_refused_with_the_way_on() {
+    let home = tempfile::tempdir().expect("a folder");
+    let mut shop = Service::start(home.path(), "shop").await;
+    shop.seed_data().await;
+    shop.stop().await;
+    shop.node.reconfigure(|setup| setup.arg("--node-name=blue"));
+    shop.node.restart_ready().await;
+    assert_seeded_data(shop.node.http(), &["shop"], &[&shop.app]).await;
+    shop.stop().await;
+
+    shop.node
+        .reconfigure(|setup| setup.arg("--join=127.0.0.1:1"));
+    let data_dir = refused_start(&mut shop.node).await;
+    shop.node
+        .reconfigure(|setup| setup.arg(format!("--data-dir={data_dir}")));
+    shop.node.restart_ready().await;
+    assert_seeded_data(shop.node.http(), &["shop"], &[&shop.app]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_does_not_start_without_the_data_that_it_had_under_other_flags() {
+    for (before, after) in [
+        ("--node-name=blue", "--log-level=info"),
+        ("--node-name=blue", "--node-name=green"),
+        ("--node-name=blue", "--join=127.0.0.1:1"),
+        ("--standalone", "--log-level=info"),
+    ] {
+        let home = tempfile::tempdir().expect("a folder");
+        let mut shop = Service::start_with(home.path(), "shop", |setup| setup.arg(before)).await;
+        shop.stop().await;
+        shop.node
+            .reconfigure(|setup| setup.without_arg(before).arg(after));
+        let data_dir = refused_start(&mut shop.node).await;
+        assert!(std::path::Path::new(&data_dir).join("store").is_dir());
+    }
+}
+
+/// Starts the node, which must refuse. Returns the data directory that its error names.
+async fn refused_start(node: &mut Node) -> String {
+    node.respawn();
+    assert!(!node.wait_exit(TIMEOUT).await.success());
+    let log = node.log();
+    let (_, advice) = log.rsplit_once("add --data-dir ").expect("the way on");
+    let (path, _) = advice.split_once(". To leave it").expect("the other way");
+    path.trim_matches('\'').to_owned()
 }

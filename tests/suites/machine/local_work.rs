@@ -129,24 +129,22 @@ async fn the_app_of_an_ephemeral_run_inherits_no_endpoint_of_another_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn projects_with_the_same_actor_type_get_a_warning() {
-    const WARNING: &str = "has the same actor types as this app";
+async fn an_actor_type_belongs_to_the_first_project_until_it_is_shared() {
     let home = tempfile::tempdir().expect("a directory");
-    let shop = Service::start(home.path(), "shop").await;
-    let zoo = Service::start(home.path(), "zoo").await;
+    let owns_types = |setup: Setup| setup.without_arg("--name-owners=false");
+    let mut pharmacy = Service::start_with(home.path(), "pharmacy", owns_types).await;
+    assert_eq!(count(&pharmacy).await, 1);
+    pharmacy.stop().await;
 
-    for (service, other) in [(&zoo, "shop"), (&shop, "zoo")] {
-        service
-            .node
-            .wait_log(&format!("the app {other} {WARNING}: {CAT}."), TIMEOUT)
-            .await;
-        assert_eq!(service.node.log().matches(WARNING).count(), 1);
-    }
-
-    // The state of a project that does not run is shared, too.
-    drop((shop, zoo));
-    let farm = Service::start(home.path(), "farm").await;
-    farm.node
-        .wait_log(&format!("{WARNING}: {CAT}."), TIMEOUT)
+    let bookshop = Service::start_with(home.path(), "bookshop", owns_types).await;
+    let node = &bookshop.node;
+    node.wait_log("because it belongs to pharmacy", TIMEOUT)
         .await;
+    assert_ne!(node.get_state(CAT, "tom", "count").await.status, 200);
+    node.call("bookshop", "own", "hello").await.expect(200);
+    assert_eq!(bookshop.app.count(&format!("/actors/{CAT}")), 0);
+
+    let share = ["names", "share", "actor-type", CAT, "--with", "bookshop"];
+    assert!(node.run_command(&share).status.success());
+    assert_eq!(count(&bookshop).await, 2);
 }

@@ -57,7 +57,7 @@ impl Service {
     /// Starts the app, and returns it with the setup of its node.
     pub async fn prepare(home: &Path, name: &str) -> (App, Setup) {
         let app = App::hosting(&[CAT, name]).await;
-        let setup = Setup::new(name).app(&app).user_home(home);
+        let setup = Setup::new(name).app(&app).user_home(home).sharing_types();
         install_counters(&app, setup.http());
         app.respond_with("/hello", 200, name);
         (app, setup)

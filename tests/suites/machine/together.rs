@@ -157,6 +157,7 @@ async fn the_services_of_a_run_file_share_their_data_with_those_that_are_started
     let mut command = Command::new(callboard());
     command.args(["run", "-f"]).arg(&file);
     set_home(&mut command, home.path());
+    command.env("CALLBOARD_NAME_OWNERS", "false");
     let mut run = Process::start(&mut command, &home.path().join("log"));
     for at in 0..names.len() {
         wait_until_reachable(apps[at].2.http(), names[(at + 1) % names.len()]).await;

@@ -58,7 +58,9 @@ pub async fn guest(setup: Setup) -> Node {
 /// Configures a node to join the stage as a gateway.
 pub async fn guest_setup(setup: Setup) -> Setup {
     let peer = stage().await.node(0).peer();
-    setup.args(&["--role=gateway", &format!("--join={peer}")])
+    setup
+        .sharing_types()
+        .args(&["--role=gateway", &format!("--join={peer}")])
 }
 
 /// Finds two actors, one hosted on each of the two nodes.

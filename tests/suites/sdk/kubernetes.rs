@@ -38,6 +38,8 @@ const TOOLS: &str = "CALLBOARD_KUBERNETES";
 const STARTS_WITHIN: Duration = Duration::from_secs(120);
 /// The provisioner logs this after a complete pass.
 const PROVISIONED: &str = "all secrets are in place";
+/// The one value that the chart requires.
+const SHOP: &str = "--set injector.namespaces={shop}";
 /// The chart with all its parts.
 const EVERYTHING: &str = "injector.namespaces={shop},storage.namespace=shop,storage.partitions=4,zones.enabled=true,\
     ingress.enabled=true,ingress.host=shop.example,ingress.routes={/carts=actor:Cart},\
@@ -472,7 +474,7 @@ async fn wait_for_log(process: &Process, line: &str) {
 /// The objects of the chart with these further arguments.
 fn render(arguments: &str) -> Vec<Value> {
     let home = tempfile::tempdir().expect("a folder");
-    let line = format!("helm template callboard CHART {arguments}");
+    let line = format!("helm template callboard CHART {SHOP} {arguments}");
     let rendered = outcome(&mut tool(home.path(), &line)).expect("the chart renders");
     serde_yaml_ng::Deserializer::from_str(&rendered)
         .map(|one| Value::deserialize(one).expect("YAML"))
@@ -544,7 +546,9 @@ fn selects(labels: &Value, pod: &Value) -> bool {
 #[ignore = "needs Helm: `make sdk-all`"]
 fn helm_accepts_the_chart_and_refuses_values_that_would_have_no_effect() {
     let home = tempfile::tempdir().expect("a folder");
-    let helm = |line: &str| outcome(&mut tool(home.path(), &format!("helm {line}")));
+    let helm = |line: &str| outcome(&mut tool(home.path(), &format!("helm {line} {SHOP}")));
+    let bare = outcome(&mut tool(home.path(), "helm template CHART"));
+    assert!(bare.unwrap_err().contains("set injector.namespaces"));
     for values in [
         "storage.nodes=1",
         EVERYTHING,
@@ -556,6 +560,7 @@ fn helm_accepts_the_chart_and_refuses_values_that_would_have_no_effect() {
     for (values, reason) in [
         ("backup.ulr=/b", "ulr"),
         ("backup.keySecret=k", "backup.url"),
+        ("backup.url=s3://backups", "backup.withoutSecrets"),
         ("ingress.host=a", "enabled"),
         (
             "ingress.enabled=true,storage.extraArgs={--ingress-environment=/e}",

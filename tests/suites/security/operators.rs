@@ -615,6 +615,7 @@ async fn the_registry_has_addresses_of_its_own_and_the_node_says_what_is_open() 
     let public = Setup::new("registry")
         .arg("--registry-port")
         .arg("--registry-listen-addresses=0.0.0.0")
+        .arg("--registry-accounts=false")
         .arg("--check");
     let output = public.command_line().output().expect("run the check");
     let list = String::from_utf8_lossy(&output.stderr);

@@ -390,7 +390,7 @@ async fn an_app_at_its_limit_of_subscriptions_stops_no_other_and_the_group_of_a_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn apps_share_names_only_while_no_node_has_the_setting() {
+async fn an_app_that_asks_for_it_shares_types_only_while_no_node_has_the_setting() {
     let mut storage = Setup::new("app")
         .args(&["--role=storage", "--partitions=1"])
         .ready()
@@ -399,6 +399,7 @@ async fn apps_share_names_only_while_no_node_has_the_setting() {
     operate(&storage, "names move actor-type Cart --to shop");
     let sidecar = Setup::new("till")
         .app(&app)
+        .sharing_types()
         .arg("--role=gateway")
         .arg(format!("--join={}", storage.peer()))
         .ready()

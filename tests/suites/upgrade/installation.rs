@@ -57,6 +57,14 @@ impl Launcher {
         }
     }
 
+    /// A launcher for nodes that write the records, which need the user's choices. Nodes that only
+    /// open them must do without.
+    pub async fn for_writing(binary: &Path) -> Self {
+        let choices = ["CALLBOARD_BUILT_IN", "CALLBOARD_BACKUP_WITHOUT_SECRETS"];
+        let variables = choices.map(|name| (name, "true".to_owned()));
+        Self::new(binary).await.with_variables(variables.into())
+    }
+
     pub fn with_variables(self, variables: Vec<(&'static str, String)>) -> Self {
         Self { variables, ..self }
     }
@@ -135,7 +143,8 @@ pub struct Installation {
 impl Installation {
     /// Starts the apps as on a developer's machine. The node of `orders` also gets `flags`.
     pub async fn create_shared(launcher: Launcher, flags: &[&str]) -> Self {
-        Self::start_shared(launcher, |setup| with_accounts(setup.args(flags))).await
+        let of_orders = |setup: Setup| with_accounts(setup.sharing_types().args(flags));
+        Self::start_shared(launcher, of_orders).await
     }
 
     /// Starts three storage nodes, and then the apps beside gateways.

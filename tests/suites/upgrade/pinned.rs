@@ -160,7 +160,7 @@ async fn write_three_nodes(directory: &Path) {
 }
 
 async fn earlier_launcher() -> Launcher {
-    Launcher::new(&crate::earlier_binary())
+    Launcher::for_writing(&crate::earlier_binary())
         .await
         .with_peer_ports_from(FIRST_PEER_PORT)
 }

@@ -66,7 +66,8 @@ impl Rollout {
     /// gateway.
     async fn create(binary: &Path) -> Self {
         let mut notes = Notes::default();
-        let site = Installation::create_cluster(Launcher::new(binary).await, &mut notes).await;
+        let launcher = Launcher::for_writing(binary).await;
+        let site = Installation::create_cluster(launcher, &mut notes).await;
 
         let enrolment_token = sidecar_token(site.admin(), "default", load::APP).await;
         let load = vec![

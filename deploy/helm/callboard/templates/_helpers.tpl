@@ -44,6 +44,9 @@ imagePullSecrets: [{{ range .Values.image.pullSecrets }}{ name: {{ quote . }} },
 
 {{/* The namespaces with apps, as a JSON list. */}}
 {{- define "callboard.namespaces" -}}
+{{- if and .Values.injector.enabled (not .Values.injector.namespaces) -}}
+{{- fail "set injector.namespaces to the namespaces of your apps, as in --set 'injector.namespaces={default}'. Leave out that of the release: pods there can get the join token" -}}
+{{- end -}}
 {{ .Values.injector.namespaces | default (list .Release.Namespace) | uniq | toJson }}
 {{- end }}
 

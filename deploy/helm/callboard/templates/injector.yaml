@@ -14,7 +14,7 @@
   "apiToken" .Values.sidecar.apiToken
   "resources" .Values.sidecar.resources
   "securityContext" (include "callboard.containerSecurity" (list . .Values.sidecar) | fromYaml)
-  "extraArgs" .Values.sidecar.extraArgs
+  "extraArgs" (ternary (prepend .Values.sidecar.extraArgs "--built-in") .Values.sidecar.extraArgs .Values.sidecar.builtIn)
   | toPrettyJson }}
 {{- if $issuer }}
 apiVersion: cert-manager.io/v1

@@ -1,13 +1,13 @@
-//! Handles unary gRPC calls of state and secret stores, and gives their spans Dapr's tags for the
-//! store that the request names.
+//! What the calls of stores have in common: the check that a store may be used, and for unary gRPC
+//! calls, Dapr's span tags for the store that the request names.
 
 use std::future::Future;
 
 use bytes::Bytes;
 use callboard_handler::span_tags::tag_store;
-use callboard_handler::unary;
+use callboard_handler::{HandlerContext, unary};
 use callboard_http::body::Body;
-use callboard_http::error::ApiError;
+use callboard_http::error::{ApiCode, ApiError};
 use callboard_proto::dapr::runtime::{
     DeleteBulkStateRequest, DeleteStateRequest, ExecuteStateTransactionRequest,
     GetBulkSecretRequest, GetBulkStateRequest, GetSecretRequest, GetStateRequest,
@@ -16,6 +16,12 @@ use callboard_proto::dapr::runtime::{
 use callboard_telemetry::traces::span::Span;
 use http::Response;
 use prost::{Message, Name};
+
+/// Fails with `code` if the store names a remote server, and waits for the user's choice.
+pub fn check_chosen(node: &HandlerContext, store: &str, code: ApiCode) -> Result<(), ApiError> {
+    let checked = node.resources.check_chosen(|remote| remote.name == store);
+    checked.map_err(|remote| ApiError::new(code, remote.to_string()))
+}
 
 /// A request to a store.
 pub trait StoreRequest: Name + Default {

@@ -25,6 +25,9 @@ pub struct ImportedType {
     pub actor_type: String,
     /// The id of the app.
     pub app: String,
+    /// Makes the app the owner of the type, unless the cluster knows the type.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub owned: bool,
 }
 
 /// The result of an import.

@@ -5,8 +5,8 @@
 //! skips a marked directory. The mark becomes invalid when a node uses the directory again.
 //!
 //! Redis and files cannot be marked, so their marks are keys in the cluster ([`bucket`]).
-//! `run --check` contacts no cluster. For it, a data directory has a record of the stores that were
-//! imported from Redis ([`record_redis_import`]).
+//! `run --check` contacts no cluster. For it, a data directory has a record of the Components
+//! that are *settled*, because the cluster has their data ([`record_settled`]).
 
 use std::path::Path;
 use std::{fs, io};
@@ -16,8 +16,8 @@ use callboard_types::bucket::{IMPORTS_STORE, StateBucket};
 
 /// The file of the mark: the ids of the clusters, one per line.
 const IMPORTED_FILE: &str = "imported";
-/// The file that lists the stores imported from Redis, one per line.
-const REDIS_IMPORTS_FILE: &str = "imported-from-redis";
+/// The file that lists the settled Components, one per line.
+const SETTLED_FILE: &str = "imported-from-redis";
 /// The state store of the marks. No Component can have this name.
 pub const STORE: &str = IMPORTS_STORE;
 /// The prefix of the name of each Redis source.
@@ -74,20 +74,20 @@ pub fn key(store: &str, source: &str) -> String {
     format!("{store} from {source}")
 }
 
-/// Returns the state stores whose data was imported from Redis, as far as the node of this
-/// directory has seen.
-pub fn redis_imports(directory: &Path) -> Vec<String> {
-    fs::read_to_string(directory.join(REDIS_IMPORTS_FILE))
+/// Returns the Components whose data the cluster has, as far as the node of this directory has
+/// seen.
+pub fn settled_components(directory: &Path) -> Vec<String> {
+    fs::read_to_string(directory.join(SETTLED_FILE))
         .unwrap_or_default()
         .lines()
         .map(str::to_owned)
         .collect()
 }
 
-/// Records whether `store` was imported from Redis, for [`redis_imports`]. Errors are ignored: the
-/// record only controls a warning.
-pub fn record_redis_import(directory: &Path, store: &str, is_imported: bool) {
-    let mut stores = redis_imports(directory);
+/// Records whether the cluster has the data of `store`, for [`settled_components`]. Errors are ignored:
+/// a node asks the cluster about the others.
+pub fn record_settled(directory: &Path, store: &str, is_imported: bool) {
+    let mut stores = settled_components(directory);
     let was_imported = stores.iter().any(|existing| existing == store);
     if was_imported == is_imported {
         return;
@@ -98,7 +98,7 @@ pub fn record_redis_import(directory: &Path, store: &str, is_imported: bool) {
     } else {
         stores.retain(|existing| existing != store);
     }
-    let _ = fs::write(directory.join(REDIS_IMPORTS_FILE), stores.join("\n"));
+    let _ = fs::write(directory.join(SETTLED_FILE), stores.join("\n"));
 }
 
 #[cfg(test)]
@@ -111,17 +111,17 @@ mod tests {
     #[test]
     fn the_note_follows_what_the_node_has_seen_last() {
         let directory = tempfile::tempdir().unwrap();
-        record_redis_import(directory.path(), "orders", false);
-        assert!(!directory.path().join(REDIS_IMPORTS_FILE).exists());
+        record_settled(directory.path(), "orders", false);
+        assert!(!directory.path().join(SETTLED_FILE).exists());
         for (store, is_imported) in [
             ("orders", true),
             ("carts", true),
             ("carts", true),
             ("orders", false),
         ] {
-            record_redis_import(directory.path(), store, is_imported);
+            record_settled(directory.path(), store, is_imported);
         }
-        assert_eq!(redis_imports(directory.path()), ["carts"]);
+        assert_eq!(settled_components(directory.path()), ["carts"]);
     }
 
     #[test]

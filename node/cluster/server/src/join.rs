@@ -607,6 +607,7 @@ pub(crate) async fn handle_join(
         protocol: join.protocol,
         operator_secret: None,
         wants_name_owners: existing.is_some_and(|existing| existing.wants_name_owners),
+        is_storage_by_choice: existing.is_some_and(|existing| existing.is_storage_by_choice),
         gateway: None,
     };
     let command = MetaClient::restrict_to_sender(MetaCommand::PutNode { node, record }, &from)?;

@@ -4,7 +4,7 @@
 //! joins one (`join`). Either way this phase ends with the links' keys, the role, and the entry by
 //! which the other nodes of this machine find it.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use callboard_machine::meta::{MetaState, NodeRecord, StoredRole};
 use callboard_network::meta::MetaClient;
 use callboard_network::node_client::NodeClient;
 use callboard_network::peer::{NodeIdentity, PeerHandlers};
+use callboard_os::data_dir;
 use callboard_os::discovery::{LocalEntry, LocalNodes, PeerFilter};
 use callboard_raft::Groups;
 use callboard_types::{ClusterId, NodeId};
@@ -293,15 +294,24 @@ fn resume_membership(local: &LocalNode, mode: JoinMode<'_>) -> anyhow::Result<()
         .nodes
         .get(&node)
         .map_or("", |record| record.address.as_str());
+    let holds_shared_store = match &local.config.data {
+        DataDir::Path(path) => path.parent().is_some_and(data_dir::has_shared_store),
+        DataDir::Ephemeral => false,
+    };
     let joins_again = |record: &NodeRecord| {
-        matches!(mode, JoinMode::SharedStore(_))
+        (matches!(mode, JoinMode::SharedStore(_)) || holds_shared_store)
             && record.role == StoredRole::Gateway
             && crate::address::is_same_machine(&record.address, local_address)
     };
-    let alone = state
-        .nodes
-        .iter()
-        .all(|(other, record)| *other == node || joins_again(record));
+    // Gateways on other machines may return, and mTLS would lock them out for good.
+    let was_reachable = local_address
+        .parse::<SocketAddr>()
+        .map_or(!local_address.is_empty(), |at| !at.ip().is_loopback());
+    let alone = !(was_reachable && local.config.mtls.is_implied)
+        && state
+            .nodes
+            .iter()
+            .all(|(other, record)| *other == node || joins_again(record));
     peers.secure(
         local
             .credentials

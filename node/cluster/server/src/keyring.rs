@@ -200,17 +200,20 @@ impl Keyring {
                     vec![token::generate()]
                 }
                 KeySource::Joins { .. } => anyhow::bail!(
-                    "--enable-mtls: a node joins a cluster with encrypted links by its join \
-                     token, which `callboard token` prints there: give it as \
-                     CALLBOARD_JOIN_TOKEN"
+                    "mTLS: a node joins a cluster by its join token, which `callboard token` prints \
+                     there: give it as CALLBOARD_JOIN_TOKEN. If that cluster lets anyone in, give \
+                     --enable-mtls=false"
                 ),
-                KeySource::BootstrapsJointly | KeySource::Restarts { alone: false } => {
-                    anyhow::bail!(
-                        "--enable-mtls: the nodes need something in common before they have a \
-                         cluster with keys: give all of them the same CALLBOARD_JOIN_TOKEN, which \
-                         `callboard token --generate` makes"
-                    )
-                }
+                KeySource::BootstrapsJointly => anyhow::bail!(
+                    "mTLS: give all nodes the same CALLBOARD_JOIN_TOKEN, which `callboard token \
+                     --generate` makes. With --enable-mtls=false, anyone who reaches a node can \
+                     join and read everything"
+                ),
+                KeySource::Restarts { alone: false } => anyhow::bail!(
+                    "mTLS: this node's cluster has none, so anyone who reaches a node can join and \
+                     read everything. To go on like that, give --enable-mtls=false. To close it, \
+                     follow `callboard help mtls`; a cluster of one node needs only --enable-mtls"
+                ),
             };
         }
         anyhow::ensure!(

@@ -47,6 +47,7 @@ pub fn node_record(config: &Config, groups: &Groups, node: NodeId, address: Stri
         weight: config.weight,
         protocol: latest_protocol(),
         wants_name_owners: config.wants_name_owners,
+        is_storage_by_choice: config.role == Some(NodeRole::Storage),
         // The receiver reads it from the certificate.
         gateway: None,
         operator_secret: (config.wants_operator_token() || state.keys.is_some()).then(|| {

@@ -441,6 +441,7 @@ fn spawn_node(
     let flags = [
         format!("--node-name={}", launch.name),
         format!("--app-id={}", launch.app_id),
+        "--name-owners=false".to_owned(),
         "--dapr-http-port=0".into(),
         "--dapr-grpc-port=0".into(),
         "--metrics-port=0".into(),

@@ -36,7 +36,7 @@ use callboard_types::{ClusterId, PartitionId, PartitionMap, Timestamp, bucket};
 use clap::Args;
 
 use crate::context::{ClientContext, NodeSelector};
-use crate::loader::{ImportClient, LoadMode, LoadTotals, RoundSize};
+use crate::loader::{ImportClient, LoadMode, LoadTotals, RoundSize, assign_type};
 use crate::progress_line::ProgressLine;
 use crate::store_layout::{SourceKeyUses, SourceLayout};
 pub use foreign::importable_rows;
@@ -263,6 +263,11 @@ async fn import_sources(
     }
     key_uses.claim(context).await?;
     key_uses.print_unmarked(out)?;
+    let states: Vec<_> = copies.iter().map(StoreCopy::cluster_state).collect();
+    let types: BTreeMap<_, _> = states.iter().flat_map(|state| &state.types).collect();
+    for ((namespace, actor_type), app) in types {
+        assign_type(&context.client()?, namespace, actor_type, app).await?;
+    }
 
     let imported = tokio::select! {
         biased;

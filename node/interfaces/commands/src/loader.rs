@@ -235,6 +235,8 @@ impl RowLoader {
                         namespace,
                         actor_type,
                         app,
+                        // A backup has the owners among the rows of the registry.
+                        owned: false,
                     };
                     self.client.send(ImportActorType {}, imported).await?;
                 }
@@ -331,6 +333,22 @@ impl RowLoader {
         }
         Ok(())
     }
+}
+
+/// Gives a type to the app whose actors are imported, so that no other app can read them.
+pub async fn assign_type(
+    node: &OperatorClient,
+    namespace: &str,
+    actor_type: &str,
+    app: &str,
+) -> anyhow::Result<()> {
+    let imported = ImportedType {
+        namespace: namespace.to_owned(),
+        actor_type: actor_type.to_owned(),
+        app: app.to_owned(),
+        owned: true,
+    };
+    Ok(node.send(ImportActorType {}, imported).await?)
 }
 
 /// Whether the actors of this type are workflow instances.

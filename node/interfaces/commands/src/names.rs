@@ -202,7 +202,7 @@ async fn print(
     if !is_enforced {
         writeln!(
             std::io::stderr(),
-            "No node of this cluster has --name-owners, so every app may use every name."
+            "No node of this cluster has --name-owners, so only actor types have owners."
         )?;
     }
     Ok(0)

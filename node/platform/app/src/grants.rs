@@ -1,5 +1,5 @@
-//! Decides which of its declared actor types an app may host. With `--name-owners`, the cluster
-//! must grant each type to the app first.
+//! Decides which of its declared actor types an app may host. The cluster must grant each type to
+//! the app first.
 //!
 //! Calls, state, reminders and gossip all follow the hosted types. So a type that is left out here
 //! gives the app no rights.
@@ -12,7 +12,7 @@ use callboard_dapr::actor_config::HostedTypes;
 /// The cluster's decisions about the actor types of an app.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum TypeGrants {
-    /// Type names have no owners, so the app may host any type.
+    /// The app may host any type: `--name-owners=false`.
     #[default]
     All,
     /// Whether the app may host each type. A type that is missing here waits for its decision, and

@@ -83,6 +83,11 @@ pub struct Config {
     /// `--built-in-broker`: whether the user has confirmed that the built-in broker replaces one
     /// that a Component names on another host. No problem is then reported.
     pub confirms_built_in_broker: bool,
+    /// `--built-in`: the same for stores of all kinds, and brokers.
+    pub confirms_built_in: bool,
+    /// Whether `data` is temporary only because the default directory cannot be created. The node
+    /// then refuses the writes of apps.
+    pub lacks_data_dir: bool,
     /// `--config`: Configuration files. For each top-level key of the spec the last file counts.
     pub configurations: Vec<PathBuf>,
     /// Whether the user has given `--config`. Otherwise `configurations` has at most the file in
@@ -104,6 +109,9 @@ pub struct Config {
     /// `--name-owners`: names, such as those of actor types, belong to apps (see
     /// `deploy/docs/operate/owners.md`). This also applies if another node of the cluster has the flag.
     pub wants_name_owners: bool,
+    /// `--name-owners=false`: the app hosts its actor types together with any other app, unless
+    /// another node has turned the flag on.
+    pub shares_actor_types: bool,
     /// `--data-check-interval`: how often the node checks its data on disk. Zero: only after a read
     /// has found corruption.
     pub data_check_interval: Duration,
@@ -156,10 +164,25 @@ pub struct Config {
 
 impl Config {
     /// Whether clients of the registry can call the node's app on a separate port. They are not
-    /// authenticated. So if other machines can reach the node, the user must request this port.
+    /// authenticated. So the user must request this port if other machines could reach it, or if a
+    /// token guards the other ways to the app.
     pub fn opens_app_endpoint(&self) -> bool {
-        let is_requested = self.registry.app_port.is_some() || self.registry.has_own_ports();
-        self.app.is_some() && (is_requested || self.peer_listen.iter().all(IpAddr::is_loopback))
+        let is_harmless = self
+            .app_endpoint_addresses()
+            .iter()
+            .all(IpAddr::is_loopback)
+            && self.api_token.is_none()
+            && self.app_token.is_none();
+        self.app.is_some() && (self.registry.app_port.is_some() || is_harmless)
+    }
+
+    /// Clients that reach the registry must reach the app that they find there.
+    fn app_endpoint_addresses(&self) -> Vec<IpAddr> {
+        if self.registry.has_own_ports() {
+            self.listen_addresses(PortPurpose::Registry)
+        } else {
+            self.peer_listen.clone()
+        }
     }
 
     /// Returns the addresses on which the ports with this purpose listen, or none if the node has
@@ -185,12 +208,7 @@ impl Config {
             ),
             PortPurpose::Public => (true, self.http.public.iter().map(SocketAddr::ip).collect()),
             PortPurpose::Registry => (has_registry, or_api_addresses(&self.registry.listen)),
-            // Clients that reach the registry must reach the app that they find there.
-            PortPurpose::AppEndpoint if has_registry && !self.is_reachable(PortPurpose::Peer) => (
-                self.opens_app_endpoint(),
-                or_api_addresses(&self.registry.listen),
-            ),
-            PortPurpose::AppEndpoint => (self.opens_app_endpoint(), self.peer_listen.clone()),
+            PortPurpose::AppEndpoint => (self.opens_app_endpoint(), self.app_endpoint_addresses()),
             PortPurpose::Ingress => (
                 self.ingress.port.is_some(),
                 or_api_addresses(&self.ingress.listen),
@@ -261,6 +279,8 @@ impl Config {
             resources: Vec::new(),
             default_store: false,
             confirms_built_in_broker: false,
+            confirms_built_in: false,
+            lacks_data_dir: false,
             configurations: Vec::new(),
             has_explicit_configuration: false,
             ignored_middleware: Vec::new(),
@@ -270,6 +290,7 @@ impl Config {
             api_logging: None,
             sync_log: true,
             wants_name_owners: false,
+            shares_actor_types: false,
             data_check_interval: Duration::from_secs(24 * 60 * 60),
             transfer_rate: 64 << 20,
             split_size: 4 << 30,

@@ -12,6 +12,8 @@ use callboard_types::GatewayRole;
 pub struct MtlsConfig {
     /// `--enable-mtls`: if this node forms a cluster, its links are encrypted.
     pub enabled: bool,
+    /// Whether `enabled` is set only because other machines can reach the node.
+    pub is_implied: bool,
     /// `--join-token` or `CALLBOARD_JOIN_TOKEN`.
     pub token: Option<ClusterSecret>,
     /// `--tls-cert`, `--tls-key` and `--tls-ca`.

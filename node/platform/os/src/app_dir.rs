@@ -44,7 +44,7 @@ pub fn hold(choice: &DataDirChoice, config: &Config) -> io::Result<Option<HeldAp
         return Ok(None);
     };
     let parent = match choice {
-        DataDirChoice::Explicit(_) => return Ok(None),
+        DataDirChoice::Explicit(_) | DataDirChoice::Named { .. } => return Ok(None),
         // An ephemeral node that joins no cluster loses all actor state, so it needs no records.
         DataDirChoice::Ephemeral if config.join.is_empty() => return Ok(None),
         DataDirChoice::Ephemeral => discovery::make_user_directory().map_err(io::Error::other)?,

@@ -18,6 +18,7 @@
 //! Besides the store, the directory has these files:
 //!
 //! - `node`: the node's id.
+//! - `app`: the id of the app whose node has last used the directory.
 //! - `join-token`: admits other nodes to a cluster with mTLS.
 //! - `gateway-key` and `gateway-certificate`: what an enrolled gateway has in place of these two.
 //! - `operator-token` and `reader-token`: the tokens of a storage node for commands.
@@ -77,8 +78,15 @@ pub const BOOTSTRAPPED: &str = "founded";
 /// Where a node keeps its data, according to its flags.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DataDirChoice {
-    /// `--data-dir`, or the default directory of an explicit `--node-name`.
+    /// `--data-dir`.
     Explicit(PathBuf),
+    /// `<directory>/<name>`, for an explicit `--node-name`. It has its own store.
+    Named {
+        /// The directory of the cluster's nodes.
+        directory: PathBuf,
+        /// The node's name.
+        name: String,
+    },
     /// The first of `<directory>/<name>`, `<directory>/<name>-2`, ... that no process has locked.
     /// It has its own store.
     Default {
@@ -119,7 +127,19 @@ pub enum DataDirChoice {
 impl DataDirChoice {
     /// Whether the user has named the directory.
     pub fn is_explicit(&self) -> bool {
-        matches!(self, Self::Explicit(_))
+        matches!(self, Self::Explicit(_) | Self::Named { .. })
+    }
+
+    /// The directory of the cluster's nodes and the node's name, unless the user has given a path.
+    pub fn default_location(&self) -> Option<(&Path, &str)> {
+        match self {
+            Self::Named { directory, name }
+            | Self::Default { directory, name }
+            | Self::Standalone { directory, name }
+            | Self::Advertised { directory, name }
+            | Self::Shared { directory, name } => Some((directory, name)),
+            Self::Explicit(_) | Self::Ephemeral => None,
+        }
     }
 
     /// The directories that [`hold`] may choose if no other node of the same name runs. They need
@@ -127,7 +147,9 @@ impl DataDirChoice {
     pub fn candidates(&self) -> Vec<PathBuf> {
         match self {
             Self::Explicit(path) => vec![path.clone(), path.join(DATA)],
-            Self::Default { directory, name } => vec![directory.join(name)],
+            Self::Named { directory, name } | Self::Default { directory, name } => {
+                vec![directory.join(name)]
+            }
             Self::Standalone { directory, name }
             | Self::Advertised { directory, name }
             | Self::Shared { directory, name } => {
@@ -260,6 +282,7 @@ pub fn hold(
             wait_for_lock(|| hold_shared(path, cluster))
         }
         DataDirChoice::Explicit(path) => hold_path(path, cluster, None),
+        DataDirChoice::Named { directory, name } => hold_path(&directory.join(name), cluster, None),
         DataDirChoice::Default { directory, name } => hold_default(directory, name, cluster),
         DataDirChoice::Standalone { directory, name }
         | DataDirChoice::Advertised { directory, name }
@@ -367,6 +390,16 @@ pub fn shared_store_beside(path: &Path) -> Option<PathBuf> {
     path.parent()
         .map(|nodes| nodes.join(SHARED_DIR))
         .filter(|shared| has_shared_store(shared))
+}
+
+/// The directory of the shared store among those of a cluster's nodes. It need not exist.
+pub fn shared_dir(nodes: &Path) -> PathBuf {
+    nodes.join(SHARED_DIR)
+}
+
+/// The directory of the first node of this name that uses the shared store. It need not exist.
+pub fn dir_beside_shared(nodes: &Path, name: &str) -> PathBuf {
+    nodes.join(APPS_DIR).join(name)
 }
 
 /// Whether this directory has a shared store.
@@ -515,7 +548,9 @@ pub fn check_format(path: &Path) -> Result<(), Error> {
 pub fn check(choice: &DataDirChoice, cluster: &str) -> Result<(), Error> {
     match choice {
         DataDirChoice::Explicit(path) => check_path(path, cluster),
-        DataDirChoice::Default { directory, name } => check_path(&directory.join(name), cluster),
+        DataDirChoice::Named { directory, name } | DataDirChoice::Default { directory, name } => {
+            check_path(&directory.join(name), cluster)
+        }
         DataDirChoice::Standalone { directory, name }
         | DataDirChoice::Advertised { directory, name }
             if directory.join(name).join("store").is_dir() =>

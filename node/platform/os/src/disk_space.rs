@@ -44,6 +44,7 @@ pub struct DiskMonitor(Arc<DiskMonitorState>);
 struct DiskMonitorState {
     is_short: AtomicBool,
     is_full: AtomicBool,
+    is_missing: AtomicBool,
     /// The result of the last check, or `None` if the system does not report free space.
     space: RwLock<Option<DiskSpace>>,
     /// The bytes of all [`PendingBytes`].
@@ -260,6 +261,19 @@ impl DiskMonitor {
     /// Whether any replica of a group that this node leads needs retained events to be evicted.
     pub fn should_evict_events_for(&self, group: GroupId) -> bool {
         self.should_evict_events() || self.0.limited.read().evicting.contains(&group)
+    }
+
+    /// Records that the node has no place for lasting data, although its user expects one.
+    pub fn mark_missing(&self) {
+        self.0.is_missing.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns why the node takes no writes of apps, if it has no place for lasting data.
+    pub fn missing_reason(&self) -> Option<&'static str> {
+        self.0.is_missing.load(Ordering::Relaxed).then_some(
+            "the node could not create its data folder, so this write would be lost at its next \
+             restart; start it with --data-dir, or with --ephemeral if that is meant",
+        )
     }
 
     /// Sets the size of the retained events in all replicas on this node.

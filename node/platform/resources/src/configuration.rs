@@ -57,8 +57,6 @@ pub struct Configuration {
     pub(super) app_pipeline: PipelineSpec,
     /// `spec.components.deny`: types, each with or without `/` and a version.
     denied_components: Vec<String>,
-    /// `spec.mtls.enabled`. It takes effect only at startup.
-    pub(super) wants_mtls: bool,
 }
 
 impl Default for Configuration {
@@ -76,7 +74,6 @@ impl Default for Configuration {
             api_pipeline: PipelineSpec::default(),
             app_pipeline: PipelineSpec::default(),
             denied_components: Vec::new(),
-            wants_mtls: false,
         }
     }
 }
@@ -98,8 +95,9 @@ struct ConfigurationSpec {
     app_http_pipeline: Option<Value>,
     #[serde(default)]
     components: Option<Value>,
-    #[serde(default)]
-    mtls: Option<Value>,
+    /// mTLS is the default wherever other machines can reach the node, so this has no effect.
+    #[serde(default, rename = "mtls")]
+    _mtls: Option<Value>,
     #[serde(default)]
     workflow: Option<Value>,
     #[serde(flatten)]
@@ -174,9 +172,6 @@ impl Configuration {
         }
         if spec.features.as_ref().is_some_and(wants_signing) {
             return Err(format!("spec.features: {HISTORY_SIGNING} is not supported"));
-        }
-        if let Some(part) = &spec.mtls {
-            self.wants_mtls = is_enabled(part);
         }
 
         let mut reasons: Vec<_> = spec

@@ -12,7 +12,8 @@
 //!   pubsub           names for the built-in broker, and Subscriptions
 //!   forwarded        Components that a daprd serves
 //!   same_server      Components that name the same server
-//!   broker_checks    where the built-in broker cannot stand in for the named one
+//!   broker_checks    the subscriptions that the built-in broker cannot honour
+//!   remote           Components that name a server on another host, and need a choice
 //!   resiliency       Resiliency: timeouts, retries and circuit breakers
 //!   secrets          secret stores: local ones, that of Kubernetes, and stand-ins
 //!   kubernetes_api   reads objects with the rights of the pod
@@ -72,6 +73,7 @@ pub mod middleware;
 mod misspelling;
 pub mod pod_review;
 mod pubsub;
+pub mod remote;
 pub mod resiliency;
 mod resources;
 mod same_server;
@@ -100,9 +102,7 @@ pub use resources::current::{LiveResources, ResourcePart};
 pub use resources::{ResourceCheck, Resources, reload};
 pub use secrets::SecretStores;
 pub use secrets::lookup::{SecretLookupError, SecretTexts};
-pub use startup_config::{
-    TracingSpecError, has_access_list, metrics, tracing, trust_domain, wants_mtls,
-};
+pub use startup_config::{TracingSpecError, has_access_list, metrics, tracing, trust_domain};
 pub use store::{StateComponent, StateOutbox};
 pub use unused::UnusedResource;
 pub use workflow::access::WorkflowAccessList;

@@ -11,7 +11,6 @@
 use callboard_dapr::pubsub::component::{
     ComponentUser, PubsubComponent, SCOPE_SETTINGS, is_known_setting,
 };
-use callboard_dapr::pubsub::server_identity::is_remote_broker;
 use callboard_dapr::pubsub::subscription::{SubscriptionKind, SubscriptionSpec, TopicSubscription};
 use callboard_util::work::WorkBudget;
 
@@ -115,9 +114,6 @@ pub(super) fn parse_component(
         .map_err(|error| error.to_string())?;
 
     component.server = same_server::identity(&spec, secret_store.as_deref(), secrets, reader.env);
-    component.is_remote = is_remote_broker(&spec.kind, |name| {
-        same_server::setting(&spec, name, secret_store.as_deref(), secrets, reader.env)
-    });
     Ok(component)
 }
 

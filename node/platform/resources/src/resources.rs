@@ -31,6 +31,7 @@ use super::executor::PolicyExecutors;
 use super::files::ResourceFiles;
 use super::forwarded::{self, ForwardedComponent};
 use super::middleware::{HttpMiddleware, HttpPipeline};
+use super::remote::RemoteComponent;
 use super::secrets::SecretStores;
 use super::store::StateComponent;
 use super::unused::UnusedResource;
@@ -57,6 +58,8 @@ pub struct Resources {
     pub pubsubs: Vec<Arc<PubsubComponent>>,
     /// The names of the stores and pub/sub components above that name a server on another host.
     pub remote_components: Vec<String>,
+    /// Those of them for which the user has not confirmed the built-in one.
+    pub unconfirmed: Vec<RemoteComponent>,
     /// The Subscription resources, in the order of their files.
     pub subscriptions: Vec<Arc<TopicSubscription>>,
     /// Whether `pubsubs` has the default component, because no file has defined one since the node
@@ -109,11 +112,10 @@ pub struct ResourceCheck {
     pub faults: Vec<ResourceFault>,
     /// How many resources or parts of them are not supported.
     pub ignored: usize,
-    /// The names of the state stores of the type `state.redis`.
+    /// See [`Resources::redis_stores`].
     pub redis_stores: Vec<String>,
-    /// The pub/sub Components that name a broker on another host, and lack the setting
-    /// `builtInBroker`.
-    pub remote_brokers: Vec<String>,
+    /// The Components that fail their calls, unless the cluster has their data.
+    pub unchosen: Vec<RemoteComponent>,
 }
 
 impl Resources {
@@ -174,21 +176,49 @@ impl Resources {
         let refused =
             broker_checks::refused_subscriptions(&resources.pubsubs, &resources.subscriptions);
         let faults = broken.chain(missing).chain(refused).collect();
-        let remote_brokers = broker_checks::unconfirmed_remote(&resources.pubsubs);
 
         Ok(ResourceCheck {
             faults,
             ignored: others.len(),
             redis_stores: resources.redis_stores(),
-            remote_brokers,
+            unchosen: resources.unconfirmed,
         })
     }
 
-    /// The names of the state stores of the type `state.redis`.
+    /// Whether the files define stores or brokers, and all of them are of the type `in-memory`.
+    pub fn are_all_in_memory(&self) -> bool {
+        let stores = self.stores.iter().map(|store| (&store.name, &store.kind));
+        let brokers = self
+            .pubsubs
+            .iter()
+            .map(|broker| (&broker.name, &broker.kind));
+        let mut defined = stores
+            .chain(brokers)
+            .filter(|(name, _)| self.texts.contains_key(&reload::component_key(name)))
+            .peekable();
+        defined.peek().is_some() && defined.all(|(_, kind)| kind.ends_with(".in-memory"))
+    }
+
+    /// Notes that a Component, which has been added, names a server on another host.
+    fn add_remote(&mut self, name: String, kind: String) {
+        if !self
+            .pubsub(&name)
+            .is_some_and(|broker| broker.rules.is_confirmed)
+        {
+            self.unconfirmed.push(RemoteComponent {
+                is_actor_store: self.store(&name).is_some_and(|store| store.is_actor_store),
+                name: name.clone(),
+                kind,
+            });
+        }
+        self.remote_components.push(name);
+    }
+
+    /// The names of the state stores that name a Redis of this machine.
     pub fn redis_stores(&self) -> Vec<String> {
         self.stores
             .iter()
-            .filter(|store| store.is_redis())
+            .filter(|store| store.is_redis() && !self.remote_components.contains(&store.name))
             .map(|store| store.name.clone())
             .collect()
     }
@@ -489,10 +519,13 @@ impl Resources {
             let key = document.key();
             let is_remote = !forwarded::is_forwarded(&document, reader)
                 && same_server::is_remote(&document, &secrets, reader.env);
-            let remote_name = is_remote.then(|| document.metadata.name.clone());
+            let remote_kind = document
+                .spec_type()
+                .filter(|_| is_remote)
+                .map(str::to_owned);
             let result = self.add_document(document, reader, &secrets, &mut policies, previous);
-            if result.is_ok() {
-                self.remote_components.extend(remote_name);
+            if let (Ok(()), Some(kind)) = (&result, remote_kind) {
+                self.add_remote(key.1.clone(), kind);
             }
             complain(result, path, key);
         }

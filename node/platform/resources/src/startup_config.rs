@@ -25,24 +25,9 @@ struct StartupSpec {
     metric: Option<Value>,
     #[serde(default)]
     metrics: Option<Value>,
-    #[serde(default)]
-    mtls: Option<Value>,
 }
 
-/// Reads `spec.mtls.enabled` from the last file that has `spec.mtls`.
-///
-/// # Errors
-///
-/// A file cannot be read, or is not a Configuration.
-pub fn wants_mtls(configurations: &[PathBuf], env: EnvVars) -> Result<bool, Error> {
-    let last = read_specs::<StartupSpec>(configurations, env)?
-        .into_iter()
-        .filter_map(|spec| spec.mtls)
-        .next_back();
-    Ok(last.as_ref().is_some_and(is_enabled))
-}
-
-/// Whether `spec.mtls` or a feature says yes, in any spelling.
+/// Whether a feature says yes, in any spelling.
 pub(super) fn is_enabled(part: &Value) -> bool {
     let is_yes = |value: &Value| {
         value.as_bool() == Some(true)

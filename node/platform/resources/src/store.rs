@@ -57,6 +57,8 @@ pub struct StateComponent {
     pub prefix: String,
     /// `partitionBy`. Only a state store can override the default.
     pub partition_by: PartitionBy,
+    /// Whether no file defines the store. It then stands in for the Redis of `dapr init`.
+    pub is_default: bool,
     /// Whether the store is marked as the one for actors.
     pub is_actor_store: bool,
     /// The encryption keys, or `None` if values are stored unencrypted.
@@ -131,6 +133,7 @@ impl StateComponent {
             server: None,
             prefix: app_id.to_owned(),
             partition_by: PartitionBy::default(),
+            is_default: true,
             is_actor_store: true,
             encryption: None,
             time_to_live: None,
@@ -197,6 +200,7 @@ impl StateComponent {
             server,
             prefix,
             partition_by,
+            is_default: false,
             is_actor_store,
             encryption,
             time_to_live,
@@ -220,7 +224,7 @@ impl StateComponent {
                 .iter()
                 .any(|partitioned| product.eq_ignore_ascii_case(partitioned))
         });
-        if is_ignored && self.partition_by == PartitionBy::Prefix {
+        if (is_ignored || self.is_default) && self.partition_by == PartitionBy::Prefix {
             PartitionKeyUse::Ignored
         } else {
             PartitionKeyUse::Used

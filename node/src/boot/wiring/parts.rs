@@ -14,8 +14,6 @@ use callboard_registry_core::cluster::EngineCluster;
 use callboard_registry_core::{RegistrySettings, SidecarCaller};
 use callboard_registry_server::RegistryContext;
 
-use super::type_claims;
-
 /// Collects the handles that all building blocks share.
 pub fn block_context(joined: &JoinedNode) -> anyhow::Result<BlockContext> {
     Ok(BlockContext {
@@ -62,21 +60,22 @@ pub fn start_app(joined: &JoinedNode) -> AppChannel {
     }
 
     app.stats().set_app(&config.namespace, &config.app_id);
-    app.grant_types(type_claims::initial_grants(
-        config.wants_name_owners
-            || config.enrolled_role().is_some()
-            || joined.meta.state().has_name_owners(),
-    ));
+    // The app hosts no type before its claim is decided.
+    app.grant_types(callboard_app::TypeGrants::Decided(Default::default()));
     app
 }
 
 pub fn watch_disk(joined: &JoinedNode) -> DiskMonitor {
     let groups = joined.groups().clone();
-    DiskMonitor::watch(
+    let disk = DiskMonitor::watch(
         joined.local.dir.clone(),
         move |plan| groups.compaction_debt(plan),
         joined.tasks(),
-    )
+    );
+    if joined.local.config.lacks_data_dir {
+        disk.mark_missing();
+    }
+    disk
 }
 
 pub fn registry_context(joined: &JoinedNode, disk: DiskMonitor) -> RegistryContext {

@@ -1,5 +1,5 @@
-//! With `--name-owners`, lets the app of this node host only the actor types that it owns, so that
-//! no app can take over the actors of another.
+//! Lets the app of this node host only the actor types that it owns, so that no app can read or take
+//! over the actors of another.
 //!
 //! The node *claims* each type that the app declares at the registry, and passes the verdicts to
 //! the app's channel as *grants*.
@@ -10,28 +10,24 @@ use std::time::Duration;
 
 use callboard_app::{AppChannel, TypeGrants};
 use callboard_base::tasks::Tasks;
+use callboard_config::Config;
 use callboard_registry_core::names::{ClaimPreview, ClaimVerdict, NameClaim, OwnedKind};
 use callboard_registry_server::NameKeeper;
 
 /// The delay before claims that the leader has not stored are sent again.
 const CLAIM_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Returns what the app may host before its first claims are decided. `has_owners` says whether
-/// names have owners, or will have.
-pub fn initial_grants(has_owners: bool) -> TypeGrants {
-    to_grants(has_owners.then(ClaimPreview::default))
-}
-
 /// Claims the types that the app names, and follows their owners, until the node's tasks stop.
-pub async fn follow(namespace: String, names: Arc<NameKeeper>, app: AppChannel, tasks: Tasks) {
+pub async fn follow(config: Arc<Config>, names: Arc<NameKeeper>, app: AppChannel, tasks: Tasks) {
     tokio::select! {
         biased;
         () = tasks.stopping() => {}
-        () = claim_types(&namespace, &names, &app) => {}
+        () = claim_types(&config, &names, &app) => {}
     }
 }
 
-async fn claim_types(namespace: &str, names: &NameKeeper, app: &AppChannel) {
+async fn claim_types(config: &Config, names: &NameKeeper, app: &AppChannel) {
+    let namespace = &config.namespace;
     let mut views = app.watch();
     let mut owners = names.changes();
     let mut declared = None;
@@ -45,9 +41,14 @@ async fn claim_types(namespace: &str, names: &NameKeeper, app: &AppChannel) {
             .map(|text| names.name(namespace, OwnedKind::ActorType, text).into())
             .collect();
 
-        let preview = names.claim(OwnedKind::ActorType, &claims).await;
+        let preview = if config.shares_actor_types && !names.is_enabled() {
+            names.claim(OwnedKind::ActorType, &BTreeSet::new()).await;
+            None
+        } else {
+            names.claim(OwnedKind::ActorType, &claims).await
+        };
         let is_stored = preview.as_ref().is_none_or(|preview| preview.is_stored);
-        app.grant_types(to_grants(preview));
+        app.grant_types(preview.map_or(TypeGrants::All, to_grants));
 
         tokio::select! {
             biased;
@@ -58,12 +59,8 @@ async fn claim_types(namespace: &str, names: &NameKeeper, app: &AppChannel) {
     }
 }
 
-/// Converts the verdicts on claims into grants. `preview` is `None` if names have no owners.
-fn to_grants(preview: Option<ClaimPreview>) -> TypeGrants {
-    let Some(preview) = preview else {
-        return TypeGrants::All;
-    };
-
+/// Converts the verdicts on claims into grants.
+fn to_grants(preview: ClaimPreview) -> TypeGrants {
     let grants = preview
         .verdicts
         .into_iter()

@@ -76,17 +76,11 @@ pub fn check(sidecar: &ComposeSidecar<'_>, notes: &mut ComposeNotes) {
         );
     }
 
-    for pubsub in &resources.pubsubs {
-        if pubsub.is_remote
-            && !pubsub.rules.is_confirmed
-            && !sidecar.config.confirms_built_in_broker
-        {
-            note(
-                ComposeRemedy::ChooseBroker,
-                &pubsub.name,
-                &pubsub.kind,
-                "becomes the built-in broker",
-            );
+    let source = crate::boot::resource_source(&sidecar.config);
+    for remote in &resources.unconfirmed {
+        if !source.confirms(remote) {
+            let fact = "fails its calls until you choose";
+            note(ComposeRemedy::Choose, &remote.name, &remote.kind, fact);
         }
     }
 }

@@ -11,7 +11,7 @@ pub enum ComposeRemedy {
     CorrectFiles,
     Forward,
     FillStore,
-    ChooseBroker,
+    Choose,
     Import,
     CheckAtStart,
     OneStorageService,
@@ -39,9 +39,10 @@ impl ComposeRemedy {
                 set KEY VALUE`, and state over the state API. Or leave the Component with a daprd,\n\
                 by --forward-components: see `callboard help forwarding`."
             }
-            Self::ChooseBroker => {
-                "if only these apps use the broker, give their sidecars --built-in-broker. Otherwise\n\
-                leave it with a daprd, by --forward-components: see `callboard help forwarding`."
+            Self::Choose => {
+                "if only these apps use the server, import its data, or begin empty: put\n\
+                CALLBOARD_BUILT_IN=true into .env. Otherwise leave it with a daprd, by\n\
+                --forward-components: see `callboard help forwarding`."
             }
             Self::Import => {
                 "if you need the data, bring it with `callboard import`: see `callboard help moving`."

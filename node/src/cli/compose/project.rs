@@ -71,6 +71,18 @@ impl ComposeProject {
         Ok(project)
     }
 
+    /// The directory against which Compose resolves relative paths.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Whether the environment or `.env` gives the variable a value.
+    pub fn has_variable(&self, name: &str) -> bool {
+        self.variables
+            .get(name)
+            .is_some_and(|value| !value.is_empty())
+    }
+
     pub fn services(&self) -> impl Iterator<Item = ComposeService<'_>> {
         entries(&self.model["services"]).map(|(name, fields)| ComposeService {
             name,

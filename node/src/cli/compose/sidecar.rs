@@ -29,7 +29,6 @@ pub struct ComposeSidecar<'a> {
     pub host: ComposeService<'a>,
     /// The settings from its command line and variables. Paths are those in the container.
     pub config: Config,
-    has_mtls_flag: bool,
 }
 
 impl<'a> ComposeSidecar<'a> {
@@ -71,24 +70,7 @@ impl<'a> ComposeSidecar<'a> {
             service,
             host,
             config: launch.config,
-            has_mtls_flag: launch.has_mtls_flag,
         })
-    }
-
-    /// Whether the gateway will insist on mTLS, by its flag or by its Configuration.
-    pub fn wants_mtls(&self) -> bool {
-        if self.has_mtls_flag {
-            return self.config.mtls.enabled;
-        }
-
-        let files: Vec<_> = self
-            .config
-            .configurations
-            .iter()
-            .filter_map(|path| self.service.host_path(path))
-            .collect();
-        // The check of the resources reports a file that cannot be read.
-        callboard_resources::wants_mtls(&files, |_| None).unwrap_or(false)
     }
 
     /// Builds the fields that make the service a gateway.

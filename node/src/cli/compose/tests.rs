@@ -10,8 +10,11 @@ fn convert(files: &[(&str, &str)]) -> anyhow::Result<String> {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, text).unwrap();
     }
-    let env = ProcessEnv::from([("PWD", directory.path().to_str().unwrap())]);
-    run(&[], "ours", &env)
+    let path = directory.path().to_str().unwrap();
+    let env = ProcessEnv::from([("PWD", path), ("HOME", path)]);
+    let text = run(&[], "ours", &env)?;
+    assert_eq!(text, run(&[], "ours", &env)?, "the token stays the same");
+    Ok(text)
 }
 
 fn services(text: &str) -> Value {
@@ -67,6 +70,7 @@ services:
         json!(["back", "default", "front"])
     );
     assert_eq!(services["shop"], Value::Null);
+    let join_token = &services["callboard"]["environment"]["CALLBOARD_JOIN_TOKEN"];
     assert_eq!(
         services["shop-dapr"],
         json!({
@@ -77,7 +81,8 @@ services:
                 "CALLBOARD_JOIN": "callboard",
                 "CALLBOARD_ADVERTISE": "shop",
                 "CALLBOARD_DATA_DIR": "/var/lib/callboard/gateway",
-                "CALLBOARD_JOIN_TOKEN": null,
+                "CALLBOARD_JOIN_TOKEN": join_token,
+                "CALLBOARD_BUILT_IN": null,
             },
         })
     );
@@ -149,7 +154,9 @@ networks: {default: {external: true}}";
             "search (state.redis) serves no queries [a, b]",
             "policy (configuration.redis) starts without items [a, b]",
             "the sidecars do not see what redis-cli writes [script, seed]",
-            "mq (pubsub.kafka) becomes the built-in broker [a, b]",
+            "db (state.redis) fails its calls until you choose [a, b]",
+            "mq (pubsub.kafka) fails its calls until you choose [a, b]",
+            "policy (configuration.redis) fails its calls until you choose [a, b]",
             "db (state.redis) starts empty; its import needs --store db --namespace default [a, b]",
             "the resources were not checked: /baked is in no bind mount [baked]",
             "other projects may use the network default [callboard]",
@@ -207,21 +214,16 @@ services:
 }
 
 #[test]
-fn a_project_with_mtls_does_not_start_without_a_join_token() {
-    for flag in ["-enable-mtls", "-config /dapr/config.yaml"] {
-        let file =
-            format!("services: {{a: {{command: daprd -app-id a {flag}, volumes: ['.:/dapr']}}}}");
-        let config = "kind: Configuration\nspec: {mtls: {enabled: true}}";
-        let services =
-            services(&convert(&[("compose.yaml", &file), ("config.yaml", config)]).unwrap());
-        for name in ["a", "callboard"] {
-            let token = services[name]["environment"]["CALLBOARD_JOIN_TOKEN"].to_string();
-            assert!(
-                token.contains("${CALLBOARD_JOIN_TOKEN:?"),
-                "{flag}: {token}"
-            );
-        }
-    }
+fn the_override_brings_a_join_token_unless_the_project_has_one() {
+    let project = ("compose.yaml", "services: {a: {command: daprd -app-id a}}");
+    let token = |files: &[(&str, &str)]| {
+        services(&convert(files).unwrap())["a"]["environment"]["CALLBOARD_JOIN_TOKEN"].to_string()
+    };
+    assert!(token(&[project]).contains(":-callboard-join-"));
+    assert_ne!(token(&[project]), token(&[project]));
+
+    let own = token(&[project, (".env", "CALLBOARD_JOIN_TOKEN=secret")]);
+    assert!(own.contains("${CALLBOARD_JOIN_TOKEN:?"), "{own}");
 }
 
 #[test]

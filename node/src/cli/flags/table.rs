@@ -274,11 +274,19 @@ pub static FLAGS: &[FlagSpec] = &[
     .short('d')
     .alias(&["components-path"]),
     FlagSpec::new(
+        "built-in",
+        Switch,
+        Api,
+        "",
+        "Replace the remote servers of Components",
+    )
+    .env("CALLBOARD_BUILT_IN"),
+    FlagSpec::new(
         "built-in-broker",
         Switch,
         Api,
         "",
-        "Confirm that remote brokers are not used",
+        "As --built-in, but only for brokers",
     )
     .env("CALLBOARD_BUILT_IN_BROKER"),
     FlagSpec::new(
@@ -445,7 +453,7 @@ pub static FLAGS: &[FlagSpec] = &[
         Cluster,
         "",
         "Encrypt the links between nodes and let only members in; stays on for the life of the \
-         cluster",
+         cluster [default: if other machines can reach the node]",
     )
     .alias(&["mtls"])
     .env("CALLBOARD_MTLS"),
@@ -462,8 +470,10 @@ pub static FLAGS: &[FlagSpec] = &[
         Switch,
         Cluster,
         "",
-        "Actor types, consumer groups and services belong to one app, on all nodes of the cluster",
-    ),
+        "Consumer groups and services belong to one app, on all nodes of the cluster, as actor types \
+         do. With =false, this app shares its actor types",
+    )
+    .env("CALLBOARD_NAME_OWNERS"),
     FlagSpec::new(
         "join-token",
         Value,

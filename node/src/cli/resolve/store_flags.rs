@@ -22,6 +22,7 @@ pub(super) fn choose_data_dir(
     node_name: &str,
     join: &[String],
     advertise: Option<&str>,
+    role: Option<NodeRole>,
 ) -> data_dir::DataDirChoice {
     if reader.flags.is_blank("data-dir") {
         reader.reject_blank("data-dir");
@@ -50,9 +51,20 @@ pub(super) fn choose_data_dir(
 
     let directory = data_dir::user_data_root(reader.env).join(cluster);
     let name = node_name.to_owned();
-    if reader.flags.text("node-name").is_some() {
-        data_dir::DataDirChoice::Explicit(directory.join(name))
-    } else if !join.is_empty() || reader.flags.has("bootstrap-expect") {
+    let joins = !join.is_empty() || reader.flags.has("bootstrap-expect");
+
+    // A name alone must not separate an app from its data in the shared store. But a storage node
+    // beside the running store is meant to be a second replica.
+    let shared = data_dir::shared_dir(&directory);
+    let stays_with_shared = || {
+        data_dir::has_shared_store(&shared)
+            && !directory.join(&name).join("store").is_dir()
+            && !(role == Some(NodeRole::Storage) && data_dir::is_in_use(&shared))
+    };
+
+    if reader.flags.text("node-name").is_some() && (joins || !stays_with_shared()) {
+        data_dir::DataDirChoice::Named { directory, name }
+    } else if joins {
         data_dir::DataDirChoice::Default { directory, name }
     } else if reader.switch("standalone", false) {
         data_dir::DataDirChoice::Standalone { directory, name }

@@ -413,7 +413,10 @@ fn the_data_folder_is_in_the_users_data_home() {
             &[("node-name", "n1")],
             &env
         )),
-        data_dir::DataDirChoice::Explicit("/xdg/callboard/default/n1".into())
+        data_dir::DataDirChoice::Named {
+            directory: "/xdg/callboard/default".into(),
+            name: "n1".into()
+        }
     );
     let relative = ProcessEnv::from([("HOME", "/h"), ("XDG_DATA_HOME", "xdg")]);
     assert!(
@@ -757,14 +760,42 @@ fn the_peer_port_is_open_to_other_machines_only_if_the_user_names_one() {
 }
 
 #[test]
+fn a_peer_port_that_other_machines_can_reach_has_mtls_by_default() {
+    let has_mtls = |pairs: &[(&'static str, &str)]| launch(pairs).config.mtls.enabled;
+    assert!(!has_mtls(&[]) && !has_mtls(&[("join", "127.0.0.1")]));
+    for reachable in [("advertise", "10.0.0.1"), ("join", "board")] {
+        assert!(has_mtls(&[reachable]), "{reachable:?}");
+        assert!(!has_mtls(&[reachable, ("enable-mtls", "false")]));
+    }
+}
+
+#[test]
+fn a_registry_that_other_machines_can_reach_needs_a_choice_about_accounts() {
+    let reachable = [
+        ("registry-port", "30100"),
+        ("registry-listen-addresses", "0.0.0.0"),
+    ];
+    assert!(errors(&reachable)[0].contains("--registry-accounts=false"));
+    launch(&[reachable[0], reachable[1], ("registry-accounts", "false")]);
+}
+
+#[test]
 fn registered_programs_of_other_machines_reach_the_app_only_if_the_user_asks_for_that() {
     let opens = |pairs: &[(&'static str, &str)]| launch(pairs).config.opens_app_endpoint();
     let (app, join) = (("app-port", "8080"), ("join", "board"));
     assert!(opens(&[app]) && !opens(&[]) && !opens(&[app, join]));
-    assert!(
-        opens(&[app, join, ("registry-app-port", "8081")])
-            && opens(&[app, join, ("registry-port", "30100")])
-    );
+    assert!(opens(&[app, join, ("registry-app-port", "8081")]));
+
+    let registry = [app, join, ("registry-port", "30100")];
+    let addresses = launch(&registry)
+        .config
+        .listen_addresses(callboard_config::PortPurpose::AppEndpoint);
+    assert_eq!(addresses, callboard_config::loopback());
+    let reachable = [
+        ("registry-listen-addresses", "0.0.0.0"),
+        ("registry-accounts", "false"),
+    ];
+    assert!(!opens(&[&registry[..], &reachable].concat()));
 }
 
 #[test]

@@ -48,6 +48,7 @@ fn put_node(node: u64, role: StoredRole) -> MetaCommand {
         protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
+        is_storage_by_choice: false,
         gateway: None,
     };
     MetaCommand::PutNode {

@@ -78,6 +78,7 @@ impl NodeRecord {
             weight: 1,
             operator_secret: None,
             wants_name_owners: false,
+            is_storage_by_choice: false,
             gateway: Some(identity.clone()),
         }
     }

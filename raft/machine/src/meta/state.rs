@@ -59,6 +59,8 @@ pub struct NodeRecord {
     pub operator_secret: Option<OperatorSecret>,
     /// Whether the node runs with `--name-owners`.
     pub wants_name_owners: bool,
+    /// Whether the user has given the node the role of a storage node.
+    pub is_storage_by_choice: bool,
     /// The identity of an enrolled gateway, from its certificate. `None` for a full member.
     pub gateway: Option<GatewayIdentity>,
 }

@@ -39,6 +39,7 @@ fn put(node: u64, name: &str) -> Arc<MetaCommand> {
         protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
+        is_storage_by_choice: false,
         gateway: None,
     };
     Arc::new(MetaCommand::PutNode {

@@ -113,6 +113,10 @@ async fn the_types_of_a_stream_are_listed_and_called_with_data_and_content_type(
             .any(|name| name.eq_ignore_ascii_case("dapr-reentrancy-id")),
         "it is off"
     );
+    assert_eq!(
+        node.metadata().await["actorRuntime"]["activeActors"],
+        json!([{"type": CAT, "count": 1}])
+    );
     // An error of the actor itself is a normal answer.
     let data = Bytes::from_static(b"why");
     let failed = client(&node)
@@ -123,10 +127,6 @@ async fn the_types_of_a_stream_are_listed_and_called_with_data_and_content_type(
         })
         .await;
     assert_eq!(failed.expect("an answer").into_inner().data, "why");
-    assert_eq!(
-        node.metadata().await["actorRuntime"]["activeActors"],
-        json!([{"type": CAT, "count": 1}])
-    );
 }
 
 /// actors/grpc/reentrancy.go

@@ -26,6 +26,7 @@ async fn two_nodes_that_come_back_with_each_others_ports_find_each_other() {
     app.respond_with("/buy", 200, "");
     let local = |name: &str| {
         Setup::new(name)
+            .sharing_types()
             .arg("--standalone=false")
             .env("XDG_RUNTIME_DIR", &runtime)
     };

@@ -412,7 +412,7 @@ async fn many_keys_are_read_and_deleted_at_once() {
 
 #[tokio::test]
 async fn a_partition_key_keeps_keys_apart() {
-    let node = &stage().await.node;
+    let node = super::partitioned_node().await;
     let key = unique("apart");
     let item =
         |value: u32, metadata: Value| json!([{"key": key, "value": value, "metadata": metadata}]);

@@ -7,7 +7,7 @@ use callboard_tests::http::TestResponse;
 use callboard_tests::node::Node;
 use serde_json::{Value, json};
 
-use super::{STORE, etag, get, path, save};
+use super::{STORE, etag, get, partitioned_node, path, save};
 use crate::stage::{stage, unique};
 
 async fn transact(node: &Node, operations: Value) -> TestResponse {
@@ -53,7 +53,7 @@ async fn operations_take_effect_in_order() {
 
 #[tokio::test]
 async fn one_refused_operation_aborts_the_whole_transaction() {
-    let node = &stage().await.node;
+    let node = partitioned_node().await;
     let (one, two) = (unique("tx"), unique("tx"));
     save(node, json!([{"key": one, "value": 1}]))
         .await
@@ -82,7 +82,7 @@ async fn one_refused_operation_aborts_the_whole_transaction() {
 /// The metadata of a transaction applies to all of its operations.
 #[tokio::test]
 async fn a_transaction_over_grpc_is_the_same() {
-    let node = &stage().await.node;
+    let node = partitioned_node().await;
     let (one, two) = (unique("tx"), unique("tx"));
     let operation = |kind: &str, key: &str, etag: Option<&str>| TransactionalStateOperation {
         operation_type: kind.to_owned(),

@@ -196,17 +196,18 @@ async fn a_remote_broker_and_a_refused_subscription_are_problems_and_fail_the_ch
         "{}",
         check.log()
     );
-    for word in ["--built-in-broker", "builtInBroker", "maxPriority"] {
+    for word in ["--built-in", "maxPriority"] {
         assert!(check.log().contains(word), "{}", check.log());
     }
 
     let app = subscribing_app(json!([entry("mq", "plain", "/in/plain")])).await;
     let node = setup.app(&app).ready().await;
-    for kind in ["broker-not-reached", "subscription-refused"] {
+    let is_listed = async |kind| {
         eventually(TIMEOUT, kind, async || node.find_problem(kind).await).await;
-    }
-    publish(&node, "mq", "plain", json!(1)).await;
-    assert_eq!(data_at(&app, "/in/plain", 1).await, [1]);
+    };
+    is_listed("component-unchosen").await;
+    let refused = node.post("/v1.0/publish/mq/plain").json(&json!(0));
+    refused.send().await.expect(500);
     node.write_resource(
         "mq.yaml",
         &component(
@@ -216,12 +217,15 @@ async fn a_remote_broker_and_a_refused_subscription_are_problems_and_fail_the_ch
         ),
     );
     let is_gone = async || {
-        node.find_problem("broker-not-reached")
+        node.find_problem("component-unchosen")
             .await
             .is_none()
             .then_some(())
     };
     eventually(TIMEOUT, "the line ends the problem", is_gone).await;
+    is_listed("subscription-refused").await;
+    publish(&node, "mq", "plain", json!(1)).await;
+    assert_eq!(data_at(&app, "/in/plain", 1).await, [1]);
 }
 
 #[tokio::test]

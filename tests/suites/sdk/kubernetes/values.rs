@@ -41,7 +41,7 @@ fn the_usual_values_reach_all_pods_and_a_part_overrides_them() {
         "--set ingress.enabled=true,fullnameOverride=hub,image.digest={digest},tolerations[0].key=all,\
          securityContext.runAsUser=null,podSecurityContext.fsGroup=7,affinity.podAntiAffinity.{REQUIRED}[0].topologyKey=rack,\
          storage.tolerations[0].key=disk,storage.securityContext.readOnlyRootFilesystem=false,\
-         storage.securityContext.runAsGroup=null,sidecar.securityContext.runAsUser=9"
+         storage.securityContext.runAsGroup=null,sidecar.securityContext.runAsUser=9,sidecar.builtIn=true"
     ));
     assert!(
         objects
@@ -92,6 +92,7 @@ fn the_usual_values_reach_all_pods_and_a_part_overrides_them() {
     let sidecar: Value = serde_json::from_str(sidecar).expect("JSON");
     assert!(text(&sidecar["image"]).ends_with(&digest));
     assert_eq!(sidecar["securityContext"]["runAsUser"], 9);
+    assert_eq!(sidecar["extraArgs"], json!(["--built-in"]));
     assert_eq!(sidecar["join"], "hub-nodes.default.svc:50002");
 }
 
@@ -114,7 +115,6 @@ fn the_notes_warn_if_apps_can_get_the_join_token() {
     for (namespace, values, warns) in [
         ("board", "injector.namespaces={shop}", false),
         ("board", "injector.namespaces={shop,board}", true),
-        ("board", "storage.nodes=3", true),
         ("default", "injector.namespaces={shop}", true),
     ] {
         let line =

@@ -42,7 +42,7 @@
 //!
 //! Small shared parts are `error`, `counters` (metrics), `stop_flags` (the progress of a shutdown),
 //! `cancel_set` (cancels tasks by key) and `known_partitions` (the partition count across splits).
-//! `problems`, `host_problems`, `shared_types` and `unhosted` warn operators.
+//! `problems`, `host_problems`, `parked_reminders` and `unhosted` warn operators.
 //!
 //! # Design decisions
 //!
@@ -203,7 +203,6 @@ pub mod problems;
 pub mod protocol;
 mod router;
 mod runtime;
-mod shared_types;
 mod starting;
 mod stop_flags;
 pub mod store_handover;

@@ -221,7 +221,9 @@ impl ActorRouter {
         let types: BTreeSet<_> = types.map(|name| &**name).take(MAX_TYPES_IN_ERROR).collect();
 
         if types.is_empty() {
-            "; no running app hosts actors. Does the node of the app have --app-port?".into()
+            "; no running app hosts actors. Does the node of the app have --app-port, and does \
+             `callboard status` list a problem?"
+                .into()
         } else {
             format!(
                 "; apps host {}",

@@ -63,7 +63,6 @@ use crate::protocol::{
     ActorRequest, BoxedResponse, ImportedRows, LoadTerms, ServiceRequest, TURN_WAIT,
 };
 use crate::router::ActorRouter;
-use crate::shared_types::SharedTypeWatcher;
 use crate::stop_flags::StopFlags;
 use crate::timers::TimerRunner;
 use crate::type_registrar::TypeRegistrar;
@@ -186,15 +185,6 @@ impl Actors {
             tasks: tasks.clone(),
         };
         tasks.spawn(TaskKind::Service, "app-watch", watcher.run());
-
-        let shared_types = SharedTypeWatcher {
-            namespace: config.namespace.clone(),
-            app_id: config.app_id.clone(),
-            catalog: router.catalog.clone(),
-            meta: meta.watch(),
-            tasks: tasks.clone(),
-        };
-        tasks.spawn(TaskKind::Service, "shared-types", shared_types.run());
 
         let registrar = TypeRegistrar {
             node,

@@ -1,5 +1,6 @@
 //! Tells the cluster which actor types this node's app hosts. If the app hosts any and the node is
-//! a *gateway*, which holds no replicas, this also makes it a storage node.
+//! a *gateway*, which holds no replicas, this also makes it a storage node, unless the user has
+//! chosen the storage nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,9 +108,10 @@ impl TypeRegistrar {
     /// Turns a gateway whose app hosts actors into a storage node. Returns false if the attempt
     /// must be repeated.
     ///
-    /// The node stays a gateway if it [may not store](Self::may_store), or if another node of the
-    /// cluster shares its store on this machine: a second replica on the same disk would protect
-    /// nothing, and the cluster would then need both nodes.
+    /// The node stays a gateway if it [may not store](Self::may_store), or if the user has given
+    /// that role to another node, and so may not keep this one's disk. It also does if another node
+    /// of the cluster shares its store on this machine: a second replica on the same disk would
+    /// protect nothing, and the cluster would then need both nodes.
     async fn become_storage(&self) -> bool {
         let state = self.meta.state();
         let node = self.node;
@@ -117,7 +119,7 @@ impl TypeRegistrar {
             .nodes
             .get(&node)
             .filter(|record| record.role == StoredRole::Gateway);
-        if !self.may_store {
+        if !self.may_store || state.nodes.values().any(|other| other.is_storage_by_choice) {
             return true;
         }
         let Some(record) = gateway else {

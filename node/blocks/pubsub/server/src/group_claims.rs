@@ -3,7 +3,7 @@
 //! consumer groups, and stay within its share of each Component, so that it cannot take the events
 //! or the capacity of other apps.
 //!
-//! A Component stores one record for each topic and group, for seven days after their last use. So
+//! A Component stores one record for each topic and group, at least seven days after its last use. So
 //! the share counts the stored records, and not the subscriptions that run. Instances that register
 //! at the same moment can exceed it slightly.
 //!

@@ -8,11 +8,13 @@ use std::sync::{Arc, OnceLock};
 use callboard_actors::Actors;
 use callboard_app::AppChannel;
 use callboard_base::problems::NodeProblems;
+use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_network::block_context::BlockContext;
 use callboard_network::gossip::GossipHandle;
 use callboard_network::peer::PeerHandlers;
 use callboard_network::queries::NodeQueryClient;
 use callboard_resources::LiveResources;
+use callboard_types::TopicKey;
 
 use crate::alias_resolver::{AliasCache, AliasResolver};
 use crate::broker::Broker;
@@ -36,6 +38,21 @@ impl Pubsub {
     /// Updates the problems of the consumer groups in the partitions that this node owns.
     pub fn update_problems(&self, problems: &NodeProblems) {
         group_problems::update(&self.broker, &self.trends, problems);
+    }
+
+    /// Whether any app of the namespace has a consumer group in this Component, or in an alias.
+    ///
+    /// # Errors
+    ///
+    /// A partition is unavailable.
+    pub async fn has_groups(
+        &self,
+        namespace: &str,
+        component: &Arc<PubsubComponent>,
+    ) -> Result<bool, callboard_actors::Error> {
+        let component = self.subscriber.aliases().resolve(component).await?;
+        let any_topic = TopicKey::new(namespace, component.stored_name(), "");
+        Ok(!self.broker.registered_groups(&any_topic).await?.is_empty())
     }
 }
 

@@ -50,6 +50,7 @@ use callboard_proto::dapr::runtime::{
 use callboard_pubsub_core::dead_letter;
 use callboard_pubsub_core::shard::directory::{MAX_SUBSCRIPTIONS, SubscriberOffer};
 use callboard_pubsub_core::shard::outcome::{DeliveryOutcome, DeliveryRequest};
+use callboard_resources::remote::RemoteComponent;
 use callboard_resources::{FORWARDED_ACTOR_ADVICE, LiveResources};
 use callboard_types::covers;
 use callboard_util::Instant;
@@ -528,7 +529,9 @@ impl Subscriber {
             let has_target = stream.is_some()
                 || parts.app.is_initialized()
                 || subscription.actor.is_some() && parts.app.may_host();
-            if !has_target {
+            // A Component that waits for the user's choice is listed as a problem of its own.
+            let is_used = |remote: &RemoteComponent| remote.name == subscription.pubsub;
+            if !has_target || parts.resources.check_chosen(is_used).is_err() {
                 continue;
             }
 

@@ -31,7 +31,9 @@ mod operators;
 mod services;
 mod values;
 
-pub use claims::{ClaimPreview, claim_request, is_app_with_namespace, ownership_periods, preview};
+pub use claims::{
+    ClaimPreview, claim_request, has_owners, is_app_with_namespace, ownership_periods, preview,
+};
 pub use guard::{LIMIT_REACHED, refused_service, through_sidecar};
 pub(crate) use guard::{restrict_to_namespace, run_guarded};
 pub use model::{

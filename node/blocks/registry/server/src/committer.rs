@@ -11,6 +11,7 @@ use callboard_machine::registry::{RegistryResponse, RowWrite};
 use callboard_proto::calls as wire;
 use callboard_raft::{ProposeError, RegistryReplica};
 use callboard_registry_core::accounts::password::hashes_passwords;
+use callboard_registry_core::keys::RegistryTable;
 use callboard_registry_core::{
     Failure, HandlerResponse, RegistryRequest, RegistrySettings, RunsAt, Transaction, Verb, runs_at,
 };
@@ -187,6 +188,17 @@ impl RequestCommitter {
                 .disk
                 .is_short_for(GroupId::Partition(PartitionId::REGISTRY))
         };
+        // Clients register their services again, but nobody repeats these.
+        let is_lasting = |write: &RowWrite| {
+            let tables = [RegistryTable::Configuration, RegistryTable::BundleRevision];
+            matches!(write, RowWrite::Put { key, .. } if tables.iter().any(|it| it.contains(key)))
+        };
+        if let Some(reason) = self.context.disk.missing_reason()
+            && writes.iter().any(is_lasting)
+        {
+            return Some(reason);
+        }
+
         let has_puts = writes
             .iter()
             .any(|write| matches!(write, RowWrite::Put { .. }));

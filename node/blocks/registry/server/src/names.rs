@@ -2,7 +2,7 @@
 //!
 //! With `--name-owners`, the names of actor types, consumer groups and services belong to apps, so
 //! that one app cannot pose as another. [`callboard_registry_core::names`] has the rules. Without
-//! that flag in the cluster, nothing is claimed or stored.
+//! that flag in the cluster, only actor types are claimed, because their names select their state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use callboard_base::problems::{Problem, kinds};
 use callboard_registry_core::names::{
     self, ClaimPreview, ClaimVerdict, LIMIT_REACHED, NameClaim, OwnedKind, OwnedName, OwnedPeriod,
 };
-use callboard_registry_core::{HandlerResponse, RegistryRequest, RowChange};
+use callboard_registry_core::{HandlerResponse, RegistryRequest, RowChange, SidecarCaller};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell, watch};
@@ -43,6 +43,8 @@ pub struct NameKeeper {
     /// problem.
     refused_services: Mutex<BTreeMap<OwnedName, Instant>>,
     service_refused: Notify,
+    /// The actor types of which the log has said that the app shares them.
+    shared_types: Mutex<BTreeSet<String>>,
     listed_problems: Mutex<BTreeMap<OwnedKind, Vec<Problem>>>,
 }
 
@@ -60,6 +62,7 @@ impl NameKeeper {
             caught_up: OnceCell::new(),
             refused_services: Mutex::default(),
             service_refused: Notify::new(),
+            shared_types: Mutex::default(),
             listed_problems: Mutex::default(),
         }
     }
@@ -95,15 +98,92 @@ impl NameKeeper {
 
     /// Claims all names of one kind that the app uses at the moment, and lists the refused ones.
     /// Without a leader this takes some seconds, and free names stay pending: call it again then.
-    /// Returns `None` if names have no owners.
+    /// Returns `None` if names of this kind have no owners.
     pub async fn claim(
         &self,
         kind: OwnedKind,
         claims: &BTreeSet<NameClaim>,
     ) -> Option<ClaimPreview> {
-        let preview = self.store_claims(claims).await;
+        let preview = if kind == OwnedKind::ActorType && !self.is_enabled() {
+            Some(self.claim_types(claims).await)
+        } else {
+            self.store_claims(claims).await
+        };
         self.report_refusals(kind, preview.as_ref());
         preview
+    }
+
+    /// Claims actor types in a cluster without `--name-owners`.
+    ///
+    /// A type that has had a host but has no stored owner is from a cluster in which any app could
+    /// host it. Nothing tells which apps have shared it, so it stays open to all.
+    async fn claim_types(&self, claims: &BTreeSet<NameClaim>) -> ClaimPreview {
+        if claims.is_empty() {
+            return ClaimPreview {
+                is_stored: true,
+                ..ClaimPreview::default()
+            };
+        }
+
+        self.catch_up().await;
+        let app = &self.context.app;
+        let is_open = |claim: &NameClaim| {
+            claim.name.first_host.is_some()
+                && self.rows.index() > 0
+                && !names::has_owners(&self.rows.read(), &app.namespace, &claim.name)
+        };
+        let (mut open, mut owned): (BTreeSet<_>, _) = claims.iter().cloned().partition(is_open);
+        let mut is_certain = true;
+        if open.iter().any(|claim| !self.was_first_host(claim)) {
+            // The owner's row is committed before its first host is, but may not have arrived here.
+            is_certain = self.router.leader.catch_up().boxed().await;
+            (open, owned) = claims.iter().cloned().partition(is_open);
+        }
+
+        let mut preview = if owned.is_empty() {
+            ClaimPreview::default()
+        } else {
+            self.store_owned(&owned).await
+        };
+        preview.is_stored = is_certain && (preview.is_stored || owned.is_empty());
+        for claim in open {
+            if is_certain || self.was_first_host(&claim) {
+                self.warn_if_shared(&claim.name);
+                preview.verdicts.insert(claim, ClaimVerdict::Granted);
+            }
+        }
+        preview
+    }
+
+    /// Gives an actor type to the app whose actors an import brings, unless the type has an owner or
+    /// has had a host. Returns `false` if the leader has not confirmed that.
+    pub async fn claim_imported_type(&self, app: &SidecarCaller, actor_type: &str) -> bool {
+        let name = self.name(&app.namespace, OwnedKind::ActorType, actor_type);
+        if name.first_host.is_some() {
+            return true;
+        }
+        let claims = BTreeSet::from([name.into()]);
+        let request = names::claim_request(app, &claims, clock::wall().as_secs());
+        let response = self.router.dispatch(request).boxed().await;
+        response.status.is_success()
+    }
+
+    fn was_first_host(&self, claim: &NameClaim) -> bool {
+        claim.name.first_host.as_ref() == Some(&self.context.app.app_id)
+    }
+
+    /// Warns once that an open type may have the state of another app.
+    fn warn_if_shared(&self, name: &OwnedName) {
+        if let Some(other) = &name.first_host
+            && *other != self.context.app.app_id
+            && self.shared_types.lock().insert(name.text.clone())
+        {
+            tracing::warn!(
+                "this app shares the actors of the type {} with the app {other}. Confirm that \
+                 with `callboard names share`, or end it with `callboard names move`",
+                name.text
+            );
+        }
     }
 
     /// The stored names of one kind that the app has, or has lost to their present owners.
@@ -210,13 +290,21 @@ impl NameKeeper {
             return None;
         }
 
-        // Both requests are boxed, because their futures are large and rare.
+        self.catch_up().await;
+        Some(self.store_owned(claims).await)
+    }
+
+    async fn catch_up(&self) {
+        // The requests to the leader are boxed, because their futures are large and rare.
         self.caught_up
             .get_or_init(|| self.router.leader.catch_up().boxed())
             .await;
+    }
+
+    async fn store_owned(&self, claims: &BTreeSet<NameClaim>) -> ClaimPreview {
         let preview = self.preview(claims);
         if preview.is_stored {
-            return Some(preview);
+            return preview;
         }
 
         let request = names::claim_request(&self.context.app, claims, clock::wall().as_secs());
@@ -228,7 +316,7 @@ impl NameKeeper {
                 "the names of the app are not stored yet, so it cannot use new ones"
             );
         }
-        Some(self.preview(claims))
+        self.preview(claims)
     }
 
     /// Evaluates `claims` against the local rows. Decides nothing before this node has the rows.

@@ -240,6 +240,7 @@ fn parse_item(stored: FoundValue, is_redis: bool) -> StoredItem {
 }
 
 fn find_store(api: &ConfigurationApi, store: &str) -> Result<Arc<StateComponent>, ApiError> {
+    crate::store_call::check_chosen(&api.node, store, ApiCode::ConfigurationStoreNotConfigured)?;
     let resources = api.node.resources.current();
     let found = resources
         .configuration_stores

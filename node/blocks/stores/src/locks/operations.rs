@@ -257,6 +257,7 @@ fn resolve_bucket(
     resource: &str,
     owner: &str,
 ) -> Result<ActorKey, ApiError> {
+    crate::store_call::check_chosen(&api.node, store, ApiCode::LockStoreNotConfigured)?;
     let resources = api.node.resources.current();
     let Some(component) = resources.locks.iter().find(|lock| lock.name == store) else {
         let error = if resources.locks.is_empty() {

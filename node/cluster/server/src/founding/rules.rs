@@ -166,6 +166,7 @@ pub mod tests {
             protocol: 0,
             operator_secret: None,
             wants_name_owners: false,
+            is_storage_by_choice: false,
             gateway: None,
         };
         let nodes = (1..).map(NodeId).zip(nodes.iter().map(record)).collect();

@@ -63,6 +63,7 @@ fn record(role: StoredRole) -> NodeRecord {
         protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
+        is_storage_by_choice: false,
         gateway: None,
     }
 }

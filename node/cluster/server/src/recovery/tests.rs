@@ -44,6 +44,7 @@ fn five() -> MetaState {
         protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
+        is_storage_by_choice: false,
         gateway: None,
     };
     let row = |nodes: &[u64]| PartitionRecord {

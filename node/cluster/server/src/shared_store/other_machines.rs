@@ -83,6 +83,7 @@ mod tests {
             protocol: 0,
             operator_secret: None,
             wants_name_owners: false,
+            is_storage_by_choice: false,
             gateway: None,
         };
         let nodes = [

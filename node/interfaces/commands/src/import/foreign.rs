@@ -177,6 +177,9 @@ pub async fn run(
 
     let mut totals = None;
     if !survey.is_empty() {
+        for (namespace, actor_type, app) in input.keys.actor_types() {
+            crate::loader::assign_type(&context.client()?, namespace, actor_type, app).await?;
+        }
         let loader = RowLoader::new(context.client()?, mode);
         let loaded = input.load(loader).await;
         totals = Some(loaded.context("the import has stopped; run the same command again")?);
@@ -472,7 +475,7 @@ fn record_in_local_nodes(
         // to a path that a less privileged service has chosen.
         if is_same_cluster && node.realm.service_user.is_none() && node.namespace == namespace {
             let is_imported = true;
-            import_mark::record_redis_import(&node.data_dir, store, is_imported);
+            import_mark::record_settled(&node.data_dir, store, is_imported);
         }
     }
     Ok(())

@@ -54,9 +54,9 @@ problem_kinds! {
     SIDECAR_ALONE = warning("sidecar-alone", 265);
     /// A resource file has an error, or the files cannot be used together.
     RESOURCE_INVALID = warning("resource-invalid", 310).mergeable();
-    /// A Component names a broker on another host, which gets no events. `--built-in-broker`
-    /// confirms that this is intended.
-    BROKER_NOT_REACHED = warning("broker-not-reached", 330).mergeable();
+    /// A Component names a store or a broker on another host, so its calls fail until you import it,
+    /// forward it, or give `--built-in`.
+    COMPONENT_UNCHOSEN = warning("component-unchosen", 330).mergeable();
     /// An app's response to `GET /dapr/config` has an error, so the app hosts no actors.
     ACTOR_CONFIG_REFUSED = warning("actor-config-refused", 340);
     /// An app has reached its limit of subscriptions, services, instances or configuration values

@@ -107,8 +107,6 @@ pub struct PubsubComponent {
     /// The broker that the file names. The code that loads the file sets this, because the address
     /// may be in a secret.
     pub server: Option<ServerIdentity>,
-    /// Whether `server` is on another machine and is not Redis. Set together with `server`.
-    pub is_remote: bool,
     /// The topics shared with other Components on the same broker. Set by `AliasTable::resolve`.
     pub sharing: TopicSharing,
 }
@@ -215,7 +213,6 @@ impl PubsubComponent {
             scopes: TopicScopes::default(),
             protected: ProtectedTopics::new(),
             server: None,
-            is_remote: false,
             sharing: TopicSharing::default(),
         }
     }
@@ -286,7 +283,6 @@ impl PubsubComponent {
             },
             protected: values.protected_topics(topic_prefix)?,
             server: None,
-            is_remote: false,
             sharing: TopicSharing::default(),
         })
     }

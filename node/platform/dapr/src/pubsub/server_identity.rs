@@ -38,6 +38,12 @@ const ADDRESS_SETTINGS: &[&str] = &[
     "region",
     "projectId",
 ];
+/// Further ones, which are not part of the digest.
+const FURTHER_ADDRESS_SETTINGS: &[&str] = &["httpAddr", "hazelcastServers", "couchbaseURL"];
+/// The beginnings of the products that are services of a cloud.
+const CLOUDS: &[&str] = &["aws.", "azure.", "gcp.", "oci.", "alicloud.", "cloudflare."];
+/// Further settings that name a resource there.
+const CLOUD_SETTINGS: &[&str] = &["project_id", "entity_kind", "bucketName", "cfAccountID"];
 /// The settings that choose a part of a server.
 const DATABASE_SETTINGS: &[&str] = &[
     "redisDB",
@@ -145,14 +151,6 @@ impl ServerIdentity {
     }
 }
 
-/// Whether a pub/sub Component names a broker on another machine. Such a broker may have other
-/// readers, which the events of the built-in broker never reach. Redis does not count: it is Dapr's
-/// default, and seldom has other readers. The parameters are those of
-/// [`ServerIdentity::from_settings`].
-pub fn is_remote_broker(kind: &str, setting: impl Fn(&str) -> Option<String>) -> bool {
-    BrokerKind::from_component_type(kind) != BrokerKind::Redis && is_remote_server(kind, setting)
-}
-
 /// Whether a Component names a store or a broker on another machine. The parameters are those of
 /// [`ServerIdentity::from_settings`].
 pub fn is_remote_server(kind: &str, setting: impl Fn(&str) -> Option<String>) -> bool {
@@ -166,22 +164,35 @@ pub fn is_remote_server(kind: &str, setting: impl Fn(&str) -> Option<String>) ->
         return false;
     }
 
-    // These brokers need no address: they are remote unless `endpoint` names a local emulator.
-    let is_cloud = matches!(broker, BrokerKind::SnsSqs | BrokerKind::GooglePubSub);
-    let names: &[&str] = if is_cloud {
-        &["endpoint"]
-    } else {
-        ADDRESS_SETTINGS
+    // Services of a cloud need no address, and `endpoint` may name a local emulator.
+    let mut resources = DATABASE_SETTINGS.iter().chain(CLOUD_SETTINGS);
+    let is_cloud = matches!(broker, BrokerKind::SnsSqs | BrokerKind::GooglePubSub)
+        || CLOUDS.iter().any(|cloud| product.starts_with(cloud))
+            && resources.any(|name| setting(name).is_some());
+    let texts: Vec<_> = match setting("endpoint") {
+        Some(endpoint) if is_cloud => vec![endpoint],
+        _ => ADDRESS_SETTINGS
+            .iter()
+            .chain(FURTHER_ADDRESS_SETTINGS)
+            .filter_map(|name| setting(name))
+            .collect(),
     };
     let mut parts = ServerParts::default();
-    for text in names.iter().filter_map(|name| setting(name)) {
-        parts.add_connection(text.trim());
+    for text in texts {
+        // PostgreSQL allows `host = db`, and SQL Server writes `tcp:host\instance,port`.
+        let text = text.replace(" =", "=").replace("= ", "=");
+        parts.add_connection(text.replace("=tcp:", "=").trim());
+        if let Some((_, options)) = text.split_once('?') {
+            parts.add_pairs(&options.replace('&', " "));
+        }
     }
 
     let is_local = |host: &str| {
         // MySQL writes `tcp(host:port)`.
         let host = host.trim_start_matches("tcp(");
-        host == "localhost" || host.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_loopback())
+        let host = host.split_once('\\').map_or(host, |(host, _)| host);
+        let is_port = host.parse::<u16>().is_ok();
+        is_port || host == "localhost" || host.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_loopback())
     };
     let mut addresses = parts
         .addresses
@@ -376,7 +387,7 @@ mod tests {
     #[test]
     fn a_broker_is_remote_if_any_of_its_hosts_is_not_this_one() {
         for (kind, name, value, is_remote) in [
-            ("redis", "redisHost", "redis.example:6379", false),
+            ("redis", "redisHost", "redis.example:6379", true),
             (
                 "kafka",
                 "brokers",
@@ -394,7 +405,28 @@ mod tests {
             ("aws.snssqs", "region", "eu-west-1", true),
             ("gcp.pubsub", "endpoint", "http://localhost:8085", false),
         ] {
-            let found = is_remote_broker(&format!("pubsub.{kind}"), |asked| {
+            let found = is_remote_server(&format!("pubsub.{kind}"), |asked| {
+                (asked == name).then(|| value.to_owned())
+            });
+            assert_eq!(found, is_remote, "{value}");
+        }
+    }
+
+    #[test]
+    fn a_store_is_remote_however_its_address_is_written() {
+        const STRING: &str = "connectionString";
+        for (kind, name, value, is_remote) in [
+            ("postgresql", STRING, "host = db user = shop", true),
+            ("postgresql", STRING, "postgres:///shop?host=db", true),
+            ("postgresql", STRING, "host=/run/postgresql", false),
+            ("sqlserver", STRING, "Server=tcp:localhost,1433;", false),
+            ("sqlserver", STRING, r"Server=localhost\SQLEXPRESS;", false),
+            ("sqlserver", STRING, "Server=tcp:db,1433;", true),
+            ("consul", "httpAddr", "consul:8500", true),
+            ("aws.dynamodb", "table", "orders", true),
+            ("aws.dynamodb", "endpoint", "http://localhost:8000", false),
+        ] {
+            let found = is_remote_server(&format!("state.{kind}"), |asked| {
                 (asked == name).then(|| value.to_owned())
             });
             assert_eq!(found, is_remote, "{value}");

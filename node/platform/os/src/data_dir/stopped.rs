@@ -43,6 +43,7 @@ const NODE_FILES: &[&str] = &[
     "gateway-key",
     "gateway-certificate",
     // Notes about the app.
+    "app",
     "app-dir",
     "opened",
     "handlers",

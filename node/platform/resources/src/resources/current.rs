@@ -1,5 +1,6 @@
 //! Shares the current Dapr resources with all requests, and swaps them when their files change.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -8,6 +9,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::Resources;
+use crate::remote::RemoteComponent;
 
 /// The parts of the resources that requests need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +29,8 @@ pub enum ResourcePart {
     ApiPipeline = 32,
     /// Middleware before the app.
     AppPipeline = 64,
+    /// Components that name a remote server, without a confirmation of the built-in one.
+    Unconfirmed = 128,
 }
 
 /// The current resources, shared by all parts of the node. Querying a part that no file has costs
@@ -36,6 +40,8 @@ pub struct LiveResources {
     current: RwLock<Arc<Resources>>,
     /// The parts that the resources have, as bits.
     parts: AtomicU8,
+    /// The Components whose data the cluster has, so that they need no confirmation.
+    settled: RwLock<BTreeSet<String>>,
     replaced: watch::Sender<()>,
 }
 
@@ -57,7 +63,42 @@ impl LiveResources {
         (self.parts.load(Ordering::Relaxed) & part as u8 != 0).then(|| self.current())
     }
 
-    /// Returns a receiver that sees a change after each later [`replace`](Self::replace).
+    /// Checks that no Component that `is_used` accepts waits for the user's choice.
+    ///
+    /// # Errors
+    ///
+    /// The first such Component.
+    pub fn check_chosen(
+        &self,
+        is_used: impl Fn(&RemoteComponent) -> bool,
+    ) -> Result<(), RemoteComponent> {
+        let Some(resources) = self.current_with(ResourcePart::Unconfirmed) else {
+            return Ok(());
+        };
+        let mut used = resources
+            .unconfirmed
+            .iter()
+            .filter(|remote| is_used(remote));
+        used.find(|remote| !self.settled.read().contains(&remote.name))
+            .map_or(Ok(()), |remote| Err(remote.clone()))
+    }
+
+    /// The Components that wait for the user's choice.
+    pub fn unchosen(&self) -> Vec<RemoteComponent> {
+        let mut unchosen = self.current().unconfirmed.clone();
+        unchosen.retain(|remote| !self.settled.read().contains(&remote.name));
+        unchosen
+    }
+
+    /// Records that the cluster has the data of a Component.
+    pub fn settle(&self, name: &str) {
+        if self.settled.write().insert(name.to_owned()) {
+            self.replaced.send_replace(());
+        }
+    }
+
+    /// Returns a receiver that sees a change after each later [`replace`](Self::replace) and
+    /// [`settle`](Self::settle).
     pub fn changes(&self) -> watch::Receiver<()> {
         self.replaced.subscribe()
     }
@@ -72,6 +113,7 @@ impl LiveResources {
                 ResourcePart::AccessControl,
                 configuration.access.is_some() || configuration.has_own_trust_domain(),
             ),
+            (ResourcePart::Unconfirmed, !resources.unconfirmed.is_empty()),
             (ResourcePart::Api, configuration.api.is_some()),
             (
                 ResourcePart::ApiLogging,

@@ -28,9 +28,10 @@ use tokio::sync::Notify;
 use super::{ResourceCheck, ResourceKey, Resources};
 use crate::document::ResourceDocument;
 use crate::files::{DirectoryState, is_deleted, read_referenced};
+use crate::remote::RemoteComponent;
 use crate::{
     EnvVars, Error, IgnoredResource, LiveResources, ResourceFault, ResourceFiles, ResourceReader,
-    StateComponent, broker_checks, document, encryption, store, workflow,
+    StateComponent, document, encryption, store, workflow,
 };
 
 /// How often the files are checked for a change.
@@ -57,7 +58,9 @@ pub struct ResourceSource {
     /// Whether a state store with the default name must exist, even if the files define only
     /// others.
     pub needs_default_store: bool,
-    /// `--built-in-broker`: the user confirms that it replaces the brokers that the files name.
+    /// `--built-in`: the user confirms that it replaces the servers that the files name.
+    pub confirms_built_in: bool,
+    /// `--built-in-broker`: the same, for brokers.
     pub confirms_built_in_broker: bool,
     /// A resource with `scopes` must name this app.
     pub app_id: String,
@@ -106,7 +109,7 @@ impl ResourceSource {
         for unused in self.find_unused_rules()? {
             tracing::warn!("{unused}");
         }
-        let resources = self.with_default_store(Resources::load(
+        let resources = self.complete(Resources::load(
             &self.directories,
             &self.configurations,
             self.reader(),
@@ -195,8 +198,17 @@ impl ResourceSource {
             .any(|(_, text)| workflow::access::is_mentioned_in(text))
     }
 
-    /// Adds the store with the default name if it must exist and the files do not define it.
-    fn with_default_store(&self, mut resources: Resources) -> Resources {
+    /// Whether a flag confirms that the built-in store or broker replaces this server.
+    pub fn confirms(&self, component: &RemoteComponent) -> bool {
+        self.confirms_built_in || (self.confirms_built_in_broker && component.is_broker())
+    }
+
+    /// Applies the confirmations, and adds the store with the default name if it must exist and the
+    /// files do not define it.
+    fn complete(&self, mut resources: Resources) -> Resources {
+        resources
+            .unconfirmed
+            .retain(|remote| !self.confirms(remote));
         let is_defined = resources
             .texts
             .contains_key(&component_key(store::DEFAULT_NAME));
@@ -227,26 +239,8 @@ impl ResourceSource {
             }
         }
 
-        if !self.confirms_built_in_broker {
-            found.faults.extend(
-                found
-                    .remote_brokers
-                    .iter()
-                    .map(|name| broker_checks::remote_fault(name)),
-            );
-        }
+        found.unchosen.retain(|remote| !self.confirms(remote));
         Ok(found)
-    }
-
-    /// Reports a problem for each Component that names a broker on another host.
-    fn report_brokers(&self, problems: &NodeProblems, resources: &Resources) {
-        if !self.confirms_built_in_broker {
-            let names = broker_checks::unconfirmed_remote(&resources.pubsubs);
-            problems.set(
-                kinds::BROKER_NOT_REACHED,
-                names.into_iter().map(broker_checks::remote_problem),
-            );
-        }
     }
 
     /// Chooses the files that have no errors, and at least one resource that is supported.
@@ -305,7 +299,6 @@ impl ResourceSource {
         let mut last_state = None;
         let mut refreshed = clock::monotonic();
         report(tasks.problems(), &live.current(), Vec::new());
-        source.report_brokers(tasks.problems(), &live.current());
 
         let reload_files = || {
             let source = source.clone();
@@ -398,7 +391,6 @@ impl ResourceSource {
         };
 
         report(problems, &resources, rejected_changes);
-        self.report_brokers(problems, &resources);
         let is_new = |complaint: &&IgnoredResource| {
             let fault = complaint
                 .fault()
@@ -438,11 +430,6 @@ impl ResourceSource {
                     "{part} has changed: the node uses the old one until it starts again"
                 );
             }
-            if resources.configuration.wants_mtls && !current.configuration.wants_mtls {
-                tracing::warn!(
-                    "spec.mtls has changed: the node uses the old one until it starts again"
-                );
-            }
             live.replace(Arc::new(resources));
         }
     }
@@ -455,7 +442,7 @@ impl ResourceSource {
         let read = |path: &Path| read_referenced(path, &self.own_files);
         let (resources, complaints) =
             Resources::from_files(files, self.reader(), &read, Some(current))?;
-        Ok((self.with_default_store(resources), complaints))
+        Ok((self.complete(resources), complaints))
     }
 
     /// Replaces the text of files that are now broken by their old text. A new file that is broken
@@ -533,7 +520,7 @@ fn file_problem(path: &Path, state: &str) -> Problem {
 }
 
 /// The key of a component with this name.
-fn component_key(name: &str) -> ResourceKey {
+pub(super) fn component_key(name: &str) -> ResourceKey {
     ("Component".to_owned(), name.to_owned())
 }
 

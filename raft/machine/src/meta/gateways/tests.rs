@@ -55,6 +55,7 @@ fn storage_record() -> NodeRecord {
             secret: SECRET,
         }),
         wants_name_owners: true,
+        is_storage_by_choice: false,
         gateway: None,
     }
 }

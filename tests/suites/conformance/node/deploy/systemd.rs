@@ -5,6 +5,7 @@ use std::os::unix::fs::{DirBuilderExt, chown};
 use std::path::Path;
 use std::process::{Command, Output};
 
+use callboard_network::mtls::token;
 use callboard_tests::binary::callboard;
 use callboard_tests::lan;
 use callboard_tests::node::{Setup, set_home};
@@ -37,9 +38,13 @@ fn setting(name: &str) -> String {
     found[0].replace("%i", INSTANCE)
 }
 
-/// What systemd would start with the sample as `/etc/callboard/shop.env`.
+/// What systemd would start with the sample as `/etc/callboard/shop.env`, once it has a token.
 fn start() -> Start {
-    let sample = text(&format!("systemd/{INSTANCE}.env"));
+    let token = token::encode(&token::generate());
+    let sample = text(&format!("systemd/{INSTANCE}.env")).replace(
+        "#CALLBOARD_JOIN_TOKEN=",
+        &format!("CALLBOARD_JOIN_TOKEN={token}"),
+    );
     let lines = sample
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'));

@@ -142,6 +142,7 @@ fn storage_record(cast: Cast) -> NodeRecord {
             secret: CHOSEN_SECRET,
         }),
         wants_name_owners: false,
+        is_storage_by_choice: false,
         gateway: None,
     }
 }

@@ -202,15 +202,6 @@ impl HostCatalog {
         })
     }
 
-    /// Returns the app id of each node that hosts this type in the namespace of this node's app.
-    pub fn hosting_apps(&self, actor_type: &str) -> Vec<String> {
-        let view = self.view.read();
-        let hosts = view.hosts(&self.namespace, actor_type).iter();
-        hosts
-            .filter_map(|host| Some(view.node(host.node)?.app.as_ref()?.id.to_string()))
-            .collect()
-    }
-
     /// Whether an app of another node hosts any type.
     pub fn has_other_hosts(&self) -> bool {
         !self.directory.borrow().types.is_empty()

@@ -12,6 +12,7 @@ use callboard_actors_core::mailbox::{TurnEnd, WriteOutcome};
 use callboard_base::clock;
 use callboard_base::tasks::{Tasks, pin_in_place};
 use callboard_cluster_core::clocks::LogClockLead;
+use callboard_dapr::reminder::job;
 use callboard_machine::partition::topic::TopicOp;
 use callboard_machine::partition::{
     self, ActorCommand, ActorOp, BatchCommand, PartitionCommand, PartitionResponse, RestoreHold,
@@ -92,7 +93,12 @@ impl OwnerWrites {
     /// Refuses to store more while the disk is nearly full, and events while the topics are over
     /// their budget.
     pub fn check_disk(&self, ops: &[ActorOp]) -> Result<(), Error> {
-        if added_bytes(ops) > 0 {
+        // The job of a cron binding is made again at each start.
+        let is_cron_job = matches!(
+            ops,
+            [ActorOp::PutReminder { name, .. }] if job::is_cron_binding_job(name)
+        );
+        if added_bytes(ops) > 0 && !(is_cron_job && self.disk.missing_reason().is_some()) {
             self.check_disk_space()?;
         }
 
@@ -109,8 +115,11 @@ impl OwnerWrites {
         Ok(())
     }
 
-    /// Refuses a write while a disk of the partition is nearly full.
+    /// Refuses a write while a disk of the partition is nearly full, or this node has none.
     pub fn check_disk_space(&self) -> Result<(), Error> {
+        if let Some(reason) = self.disk.missing_reason() {
+            return Err(Error::Forbidden(reason.to_owned()));
+        }
         let group = GroupId::Partition(self.partition.id());
         if self.disk.is_short_for(group) {
             Err(Error::DiskFull)

@@ -100,6 +100,7 @@ impl<'a> PublishCall<'a> {
         let definition = resources
             .pubsub(pubsub)
             .ok_or_else(|| not_found(pubsub, &resources))?;
+        check_chosen(api, pubsub)?;
 
         if topic.is_empty() {
             let message = format!("topic is empty in pubsub {pubsub}");
@@ -606,6 +607,18 @@ impl<'a> PublishCall<'a> {
         let (pubsub, topic) = self.component_and_topic();
         publish_error(pubsub, topic, message)
     }
+}
+
+/// Fails if the Component names a remote broker, and waits for the user's choice.
+pub(super) fn check_chosen(api: &PubsubApi, pubsub: &str) -> Result<(), ApiError> {
+    let checked = api
+        .node
+        .resources
+        .check_chosen(|remote| remote.name == pubsub);
+    checked.map_err(|remote| {
+        ApiError::new(ApiCode::PubsubPublish, remote.to_string())
+            .with_grpc(callboard_http::grpc::Code::FailedPrecondition)
+    })
 }
 
 /// Builds the error for a component that does not exist.

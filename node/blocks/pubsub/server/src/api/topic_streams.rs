@@ -113,6 +113,10 @@ async fn refusal_for(api: &PubsubApi, subscription: &TopicSubscription) -> Optio
         )));
     };
 
+    if let Err(error) = publish::check_chosen(api, pubsub) {
+        return Some(unary::error_response(error));
+    }
+
     // If the cluster does not respond, the stream opens and waits. The subscriber checks the scopes
     // again.
     let resolved = api.subscriber.aliases().resolve(&declared).await;

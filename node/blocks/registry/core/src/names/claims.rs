@@ -73,6 +73,11 @@ pub fn post(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::empty())
 }
 
+/// Whether the owners of a name are stored.
+pub fn has_owners(rows: &RowStore, namespace: &str, name: &OwnedName) -> bool {
+    rows.get(name.key(namespace).bytes()).is_some()
+}
+
 /// Returns the stored names of one kind that an app owns, alone or with others.
 pub fn owned_names(rows: &RowStore, app: &SidecarCaller, kind: OwnedKind) -> BTreeSet<String> {
     owned_rows(rows, app, kind).into_keys().collect()
@@ -126,6 +131,10 @@ fn select<T>(
         .collect()
 }
 
+/// The kinds of names that an app gets by having them as its id. With an actor type, it would also
+/// get the state that another app has written.
+const TAKEN_BY_ID: [OwnedKind; 2] = [OwnedKind::ConsumerGroup, OwnedKind::Service];
+
 /// Returns the owners of a name, even if it has no row yet, or `None` if it is free.
 pub fn find_owners(
     namespace: &str,
@@ -135,7 +144,8 @@ pub fn find_owners(
 ) -> Result<Option<NameOwners>, Failure> {
     let stored = draft.get(&name.key(namespace))?;
     // An app with this id takes precedence over one that has only used the name first.
-    if stored.as_ref().is_none_or(NameOwners::is_acquired_by_use)
+    if TAKEN_BY_ID.contains(&name.kind)
+        && stored.as_ref().is_none_or(NameOwners::is_acquired_by_use)
         && draft.get(&app_key(namespace, &name.text))?.is_some()
     {
         return Ok(Some(NameOwners::only(&name.text, OwnerReason::AppId, now)));
@@ -232,7 +242,7 @@ impl<'a> NameClaimant<'a> {
             self.write_app(draft)?;
         }
 
-        for name in OwnedKind::ALL.map(|kind| OwnedName::new(kind, app_id)) {
+        for name in TAKEN_BY_ID.map(|kind| OwnedName::new(kind, app_id)) {
             if draft
                 .get(&name.key(namespace))?
                 .is_some_and(|owners| owners.is_acquired_by_use())

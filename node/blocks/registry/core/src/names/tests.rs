@@ -95,9 +95,17 @@ fn a_name_belongs_to_its_first_user_then_to_the_app_of_that_id_then_as_an_operat
         );
         granted(client, "shop", []);
         let all = ["first", "second", "shop"];
-        assert_eq!(users(client, &claim, &all), ["shop"]);
+        // An actor type comes with state, so no app gets it by its id.
+        let owner = match kind {
+            OwnedKind::ActorType => "first",
+            OwnedKind::ConsumerGroup | OwnedKind::Service => "shop",
+        };
+        assert_eq!(users(client, &claim, &all), [owner]);
         give(client, OwnerEdit::Share, &claim.name, "second");
-        assert_eq!(users(client, &claim, &all), ["second", "shop"]);
+        let sharing = all
+            .into_iter()
+            .filter(|app| [owner, "second"].contains(app));
+        assert_eq!(users(client, &claim, &all), Vec::from_iter(sharing));
         give(client, OwnerEdit::Move, &claim.name, "first");
         assert_eq!(users(client, &claim, &all), ["first"]);
     }

@@ -21,6 +21,7 @@ use callboard_resources::StateComponent;
 use http::StatusCode;
 
 use crate::state::context::StateApi;
+use crate::store_call::check_chosen;
 
 /// Separates the parts of a key as Dapr shows it. Keys must not contain it.
 const SEPARATOR: &str = "||";
@@ -116,6 +117,7 @@ impl StoreOperation<'_> {
 
 /// Finds a store by its name.
 pub fn find_store(api: &StateApi, name: &str) -> Result<Arc<StateComponent>, ApiError> {
+    check_chosen(&api.node, name, ApiCode::StateStoreNotConfigured)?;
     let resources = api.node.resources.current();
     resources.store(name).cloned().ok_or_else(|| {
         let (code, reason, status) = if resources.stores.is_empty() {

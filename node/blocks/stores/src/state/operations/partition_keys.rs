@@ -233,7 +233,8 @@ fn cache_and_report(api: &StateApi, store: &StateComponent, recorded: PartitionK
 
     let StateComponent { name, kind, .. } = store;
     let problems = api.node.tasks.problems();
-    if recorded == configured || store.partition_by == PartitionBy::Key {
+    // The default store has no type that the mark could contradict.
+    if recorded == configured || store.partition_by == PartitionBy::Key || store.is_default {
         problems.clear(STORE_LAYOUT_KEPT, name);
         return;
     }

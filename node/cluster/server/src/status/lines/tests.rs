@@ -29,6 +29,7 @@ fn record(node: u64) -> NodeRecord {
         protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
+        is_storage_by_choice: false,
         gateway: None,
     }
 }
@@ -1230,9 +1231,9 @@ fn reported_problems_are_sorted_merged_and_bounded() {
 
 #[test]
 fn the_problem_of_a_component_is_listed_once_with_its_nodes() {
-    use callboard_base::problems::kinds::{BROKER_NOT_REACHED, RESOURCE_INVALID};
+    use callboard_base::problems::kinds::{COMPONENT_UNCHOSEN, RESOURCE_INVALID};
 
-    for kind in [BROKER_NOT_REACHED, RESOURCE_INVALID] {
+    for kind in [COMPONENT_UNCHOSEN, RESOURCE_INVALID] {
         let mut survey = three();
         for (node, what, since) in [(1, "fails", 9), (2, "differs", 1), (3, "fails", 7)] {
             let problem = Problem::new(kind, what, "act").with_subject("bus");

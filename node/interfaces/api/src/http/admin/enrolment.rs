@@ -254,6 +254,7 @@ mod tests {
             weight: 1,
             operator_secret: None,
             wants_name_owners: false,
+            is_storage_by_choice: false,
             gateway,
         };
         let blog = |namespace: &str, proof| GatewayIdentity {

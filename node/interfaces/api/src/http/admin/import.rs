@@ -61,7 +61,18 @@ pub async fn actor_type(
         namespace,
         actor_type,
         app,
+        owned,
     } = body;
+    let owner = callboard_registry_core::SidecarCaller {
+        namespace: namespace.clone(),
+        app_id: app.clone(),
+    };
+    let names = node.blocks.registry.names();
+    if owned && !names.claim_imported_type(&owner, &actor_type).await {
+        return Err(try_later(
+            "the registry has not stored the owner of the type",
+        ));
+    }
     let command = MetaCommand::RegisterTypes {
         namespace,
         app_id: app,

@@ -414,6 +414,12 @@ impl DaprKeys {
         Ok((id.join(SEPARATOR), key.join(SEPARATOR)))
     }
 
+    /// The namespace, the name and the app of each actor type that the rows have had.
+    pub fn actor_types(&self) -> impl Iterator<Item = (&str, &str, &str)> {
+        let types = self.app_by_actor_type.iter();
+        types.map(|(name, app)| (self.options.namespace(), name.as_str(), app.as_str()))
+    }
+
     /// Assigns an actor type to `app`, and fails if another app has it.
     ///
     /// Dapr keeps the actors of each app apart. This cluster does not, so it would mix the actors

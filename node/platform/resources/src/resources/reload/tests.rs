@@ -31,6 +31,7 @@ impl ReloadScene {
             app_speaks_grpc: false,
             own_files: OwnFiles::default(),
             ignored_middleware: Vec::new(),
+            confirms_built_in: false,
             confirms_built_in_broker: false,
             needs_default_store: false,
             forwarded: Vec::new(),

@@ -20,6 +20,7 @@ pub async fn save<E: Display>(
     ops: Result<Vec<ActorOp>, E>,
     now: Timestamp,
 ) -> Result<(), ApiError> {
+    check_store_chosen(api)?;
     let ops = match ops {
         Ok(ops) => ops,
         Err(_) if !api.actors.is_active(actor) => return Err(not_active(&Error::NotActive)),
@@ -39,6 +40,7 @@ pub async fn get(
     actor: &ActorKey,
     key: &str,
 ) -> Result<Option<StateValue>, ApiError> {
+    check_store_chosen(api)?;
     check_host(api, actor).await?;
     let value = api
         .actors
@@ -52,6 +54,15 @@ pub async fn get(
 pub fn expiry(value: &StateValue) -> Option<String> {
     let at = chrono::DateTime::from_timestamp_micros(value.expires_at?.as_micros())?;
     Some(at.to_rfc3339_opts(chrono::SecondsFormat::Secs, true))
+}
+
+/// Fails while the state of actors may be on a remote server, which the node does not contact.
+fn check_store_chosen(api: &ActorApi) -> Result<(), ApiError> {
+    let checked = api
+        .node
+        .resources
+        .check_chosen(|remote| remote.is_actor_store);
+    checked.map_err(|remote| ApiError::new(ApiCode::StateStoreNotConfigured, remote.to_string()))
 }
 
 fn not_active(error: &Error) -> ApiError {
