@@ -376,6 +376,11 @@ fn nodes_can_be_started_as_the_pages_say() {
                 .unwrap_or(line.len());
             let mut words: Vec<_> = line.iter().skip(1).map(String::as_str).collect();
             words.insert(at - 1, "--check");
+            // The pages set it in a line of its own.
+            let token = format!("--join-token={}", printed(&["token", "--generate"]).trim());
+            if words.contains(&"--join") {
+                words.insert(1, &token);
+            }
             assert_eq!(
                 printed(&words),
                 "ok\n",
@@ -405,6 +410,7 @@ fn variables_stand_for_flags() {
                 "BACKUP_KEY",
                 "FORWARD_API_TOKEN",
                 "CA_FILE",
+                "CLEAR_TEXT",
                 "TEST_DIR",
             ]
             .contains(&name);
