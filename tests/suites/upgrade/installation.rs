@@ -95,6 +95,10 @@ impl Launcher {
         }
     }
 
+    fn shared_setup(&self, app_id: &str) -> Setup {
+        self.setup(app_id).user_home(self.home.path())
+    }
+
     /// Adds what the node of [`Installation::admin`] serves.
     fn with_admin_ports(&self, setup: Setup) -> Setup {
         setup
@@ -243,8 +247,7 @@ impl Installation {
 
     /// Restores the backup of an archive into an empty shared store, and then starts the apps.
     pub async fn restore(launcher: Launcher, archive: &Archive) -> Self {
-        let setup = launcher.setup("restore").user_home(launcher.home.path());
-        let mut node = setup.ready().await;
+        let mut node = launcher.shared_setup("restore").ready().await;
         let backup = archive.path(BACKUP).display().to_string();
         let verified = launcher.run(&node, &["backups", &backup, "--verify"]).await;
         assert!(verified.contains("is whole"), "{verified}");
@@ -255,10 +258,9 @@ impl Installation {
     }
 
     async fn start_shared(launcher: Launcher, of_orders: impl FnOnce(Setup) -> Setup) -> Self {
-        let setup = |app_id| launcher.setup(app_id).user_home(launcher.home.path());
-        let orders = of_orders(launcher.with_admin_ports(setup(ORDERS)));
+        let orders = of_orders(launcher.with_admin_ports(launcher.shared_setup(ORDERS)));
         let orders = start_app(ORDERS, orders).await;
-        let billing = start_app(BILLING, setup(BILLING)).await;
+        let billing = start_app(BILLING, launcher.shared_setup(BILLING)).await;
         Self::new(Vec::new(), orders, billing, launcher)
     }
 
@@ -270,6 +272,11 @@ impl Installation {
             launcher,
             registry_token: OnceLock::new(),
         }
+    }
+
+    /// The setup of a further node on the shared store.
+    pub fn shared_setup(&self, app_id: &str) -> Setup {
+        self.launcher.shared_setup(app_id)
     }
 
     /// Logs in at the registry as `root`.

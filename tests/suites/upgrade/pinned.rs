@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::{env, fs};
 
+use callboard_tests::app::App;
 use callboard_tests::backups::until_saved;
 use callboard_tests::docs::root;
 use callboard_tests::lan::skip;
@@ -46,6 +47,25 @@ async fn a_full_backup_with_a_key_restores_whole() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_continuous_backup_without_a_key_restores_all_but_secrets() {
     check_each(CONTINUOUS_BACKUP).await;
+}
+
+/// The data of this commit has no owners of actor types.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_app_does_not_get_an_actor_type_from_before_types_had_owners() {
+    let archive = Archive::read(&root().join(DATA).join("58c269eb").join(SHARED_STORE.0));
+    let site = Installation::open(Launcher::new(&binary::callboard()).await, &archive).await;
+
+    let app = App::hosting(&["Cart", "Ticket"]).await;
+    let bookshop = site.shared_setup("bookshop").app(&app).ready().await;
+    for actor_type in ["Cart", "Ticket"] {
+        let advice = format!("--with bookshop actor-type {actor_type}");
+        bookshop.wait_log(&advice, TIMEOUT).await;
+    }
+    let count = bookshop.get_state("Ticket", "shared", "count").await;
+    count.expect(400);
+
+    let count = site.billing.node.get_state("Ticket", "shared", "count");
+    assert_eq!(count.await.expect(200).json(), 1);
 }
 
 async fn check_each((name, origin): PinnedArchive) {

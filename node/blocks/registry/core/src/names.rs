@@ -41,6 +41,7 @@ pub use model::{
     decides_owners,
 };
 pub use operators::{OwnedNameLine, OwnerChange, OwnerEdit, free_request, list};
+pub use services::predates_type_owners;
 
 use crate::call::{Route, RunsAt};
 use crate::request::Verb;

@@ -116,7 +116,7 @@ impl NameKeeper {
     /// Claims actor types in a cluster without `--name-owners`.
     ///
     /// A type that has had a host but has no stored owner is from a cluster in which any app could
-    /// host it. Nothing tells which apps have shared it, so it stays open to all.
+    /// host it. Nothing tells which apps have shared it, so it stays open to the apps of that time.
     async fn claim_types(&self, claims: &BTreeSet<NameClaim>) -> ClaimPreview {
         if claims.is_empty() {
             return ClaimPreview {
@@ -127,18 +127,22 @@ impl NameKeeper {
 
         self.catch_up().await;
         let app = &self.context.app;
-        let is_open = |claim: &NameClaim| {
+        let is_unowned = |claim: &NameClaim| {
             claim.name.first_host.is_some()
                 && self.rows.index() > 0
                 && !names::has_owners(&self.rows.read(), &app.namespace, &claim.name)
         };
-        let (mut open, mut owned): (BTreeSet<_>, _) = claims.iter().cloned().partition(is_open);
-        let mut is_certain = true;
-        if open.iter().any(|claim| !self.was_first_host(claim)) {
-            // The owner's row is committed before its first host is, but may not have arrived here.
-            is_certain = self.router.leader.catch_up().boxed().await;
-            (open, owned) = claims.iter().cloned().partition(is_open);
-        }
+
+        // The owner's row is committed before its first host is, but may not have arrived here.
+        let may_share = claims
+            .iter()
+            .any(|claim| is_unowned(claim) && !self.was_first_host(claim));
+        let is_certain = !may_share || self.router.leader.catch_up().boxed().await;
+        let shares = may_share && names::predates_type_owners(&self.rows.read(), &app.app_id);
+        let (open, owned): (BTreeSet<_>, _) = claims
+            .iter()
+            .cloned()
+            .partition(|claim| is_unowned(claim) && (shares || self.was_first_host(claim)));
 
         let mut preview = if owned.is_empty() {
             ClaimPreview::default()

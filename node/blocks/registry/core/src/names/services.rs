@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::draft::{Draft, read};
 use crate::keys::{RegistryTable, RowKey, decode_parts};
-use crate::model::{MicroService, SchemaRecord};
+use crate::model::{CALLBOARD, MicroService, SchemaRecord};
 use crate::response::Failure;
 use crate::store::RowStore;
 use crate::tenant::Tenant;
@@ -118,6 +118,18 @@ pub fn names_in(service: &MicroService) -> impl Iterator<Item = String> {
 /// Whether a stored service has this name.
 pub fn exists(rows: &RowStore, namespace: &str, name: &str) -> Result<bool, Failure> {
     Ok(!find(rows, namespace, |candidate| candidate == name)?.is_empty())
+}
+
+/// Whether the app with this id has run in the cluster before actor types had owners by default.
+/// The nodes of that time gave the service of their app no framework version, and a service keeps
+/// the framework that it was created with.
+pub fn predates_type_owners(rows: &RowStore, app_id: &str) -> bool {
+    let prefix = RowKey::<()>::new(RegistryTable::Service, &[]);
+    rows.scan(prefix.bytes())
+        .filter_map(|row| read::<MicroService>(row.value()).ok())
+        .filter(|service| service.service_name == app_id)
+        .filter_map(|service| service.framework)
+        .any(|framework| framework.name == CALLBOARD && framework.version.is_empty())
 }
 
 /// Deletes the services of a name that an app has lost. Otherwise its instances would still get the

@@ -79,7 +79,7 @@ impl SidecarApp {
                 "serviceName": self.name,
                 "version": VERSION,
                 "registerBy": SIDECAR,
-                "framework": { "name": CALLBOARD, "version": "" },
+                "framework": { "name": CALLBOARD, "version": env!("CARGO_PKG_VERSION") },
             },
             "instances": [{
                 "instanceId": self.instance_id,
