@@ -111,6 +111,12 @@ func (h *Hobbit) Tick(_ context.Context, data string) (*Nothing, error) {
 	return &Nothing{}, nil
 }
 
+func (h *Hobbit) Nap(_ context.Context) (*Nothing, error) {
+	note("napping")
+	time.Sleep(2 * time.Second)
+	return &Nothing{}, nil
+}
+
 func (h *Hobbit) Fail(_ context.Context) (*Nothing, error) {
 	return nil, errors.New("second breakfast is refused")
 }

@@ -71,15 +71,16 @@ async function* loop(ctx, number) {
   ctx.continueAsNew(yield ctx.callActivity(double, number), false);
 }
 
-async function* guid(ctx) {
+// The id of the detached instance is `ctx.newGuid()`.
+async function* detach(ctx, number) {
   yield ctx.callActivity(double, 1);
-  return ctx.newGuid();
+  return yield ctx.scheduleNewDetachedWorkflow(chain, number);
 }
 
 async function main() {
   const runtime = new WorkflowRuntime();
   [double, flaky, book, cancel].forEach((activity) => runtime.registerActivity(activity));
-  [chain, fanOut, timer, event, parent, retry, compensation, loop, guid].forEach((workflow) => runtime.registerWorkflow(workflow));
+  [chain, fanOut, timer, event, parent, retry, compensation, loop, detach].forEach((workflow) => runtime.registerWorkflow(workflow));
   await runtime.start();
 
   const client = new DaprWorkflowClient();
@@ -96,13 +97,12 @@ async function main() {
   await run("compensation", compensation, "boat");
   await run("loop", loop, 1);
 
-  // The SDK derives them from the instance only if the runtime reports Dapr 1.19.
-  const guids = new Set();
-  for (const instance of ["order-17", "order-18", "user-9"]) {
-    await client.scheduleNewWorkflow(guid, null, instance);
-    guids.add((await client.waitForWorkflowCompletion(instance, true, 120)).serializedOutput);
+  // The SDK derives GUIDs from the instance only if the runtime reports Dapr 1.19.
+  const outputOf = async (instance) => JSON.parse((await client.waitForWorkflowCompletion(instance, true, 120)).serializedOutput);
+  for (const [index, instance] of ["order-17", "order-18", "user-9"].entries()) {
+    await client.scheduleNewWorkflow(detach, index + 1, instance);
+    assert.equal(await outputOf(await outputOf(instance)), 8 * (index + 1));
   }
-  assert.equal(guids.size, 3);
 
   for (const instance of ["event", "terminated", "after-stop", "after-kill"]) {
     await client.scheduleNewWorkflow(event, null, instance);

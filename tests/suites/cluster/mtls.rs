@@ -501,11 +501,13 @@ async fn a_reachable_node_has_mtls_by_default_unless_its_cluster_has_been_open()
         return;
     };
     let closed = lan.attach(0, Setup::new("shop")).without_arg(OPEN);
-    let closed = closed.ready().await;
+    let mut closed = closed.ready().await;
+    closed.restart_ready().await;
     let join = format!("--join={}", closed.peer());
-    let stranger = lan.attach(1, Setup::new("stranger").arg(join)).spawn();
-    stranger.wait_log("mTLS", TIMEOUT).await;
-    assert!(!stranger.log().contains("joined the cluster"));
+    let tokenless = lan.attach(1, Setup::new("tokenless").arg(join)).spawn();
+    for node in [&closed, &tokenless] {
+        node.wait_log("the node does not encrypt", TIMEOUT).await;
+    }
 
     let mut open = lan.attach(2, Setup::new("till")).ready().await;
     open.kill();

@@ -8,6 +8,7 @@
 use std::process::Command;
 use std::time::Duration;
 
+use callboard_tests::http::request;
 use callboard_tests::node::Node;
 use callboard_tests::ports;
 use callboard_tests::process::Process;
@@ -160,4 +161,22 @@ pub async fn check_survival(kit: Kit) {
         second.app.is_running() && first.app.is_running(),
         "a host has ended by itself"
     );
+}
+
+/// The Go package sends `drainRebalancedActors: false` although its user has set nothing.
+#[tokio::test]
+#[ignore = "needs the Go package: make sdk-all"]
+async fn a_rollout_lets_a_turn_of_a_go_host_finish() {
+    let namespace = "go-drains";
+    let host = SdkHost::open(Kit::Go, namespace).await;
+    let guest = joining(GUEST, namespace).await.ready().await;
+    let nap = tokio::spawn(guest.post("/v1.0/actors/Hobbit/sam/method/Nap").send());
+    eventually(STARTED_WITHIN, "the turn has begun", async || {
+        let events = request(([127, 0, 0, 1], host.port).into(), "GET", "/events");
+        events.send().await.text().contains("napping").then_some(())
+    })
+    .await;
+
+    host.node.terminate();
+    nap.await.expect("no panic").expect(200);
 }

@@ -12,7 +12,7 @@ use std::process::Command;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::process::Process;
 use callboard_tests::wait::{TIMEOUT, eventually};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use self::deployments::survives_deployments;
 use super::{GO, JAVA, Kit, SPOKEN_WITHIN, STARTED_WITHIN, class_path, node, program, python};
@@ -171,6 +171,23 @@ mod of_python {
 #[ignore = "needs the Node.js package: make sdk-all"]
 async fn a_js_worker_runs_workflows_through_restarts_of_its_node() {
     runs_workflows(Kit::Js, &[node(), &Kit::source("js", "workflows.js")]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs the Node.js package: make sdk-all"]
+async fn a_late_result_of_a_js_worker_without_tokens_is_not_that_of_the_next_generation() {
+    let mut node = Setup::default().start().await;
+    let words = [super::node(), &Kit::source("js", "billing.js")];
+    let worker = start_worker(&node, Kit::Js, &words, "worker");
+    wait_worker_count(&node, 1).await;
+    start_instance(&node, "months", "billing", json!([])).await;
+    eventually(STARTED_WITHIN, "month 1 has begun", async || {
+        worker.log().contains("is slow").then_some(())
+    })
+    .await;
+
+    node.restart().await;
+    assert_eq!(output_of(&node, "billing").await, r#"["bill 1","bill 2"]"#);
 }
 
 #[tokio::test]

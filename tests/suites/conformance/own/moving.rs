@@ -3,6 +3,7 @@
 
 use std::process::Output;
 
+use callboard_tests::app::App;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::TIMEOUT;
 use serde_json::{Value, json};
@@ -125,6 +126,20 @@ async fn an_export_brings_all_values_reminders_and_jobs_into_another_cluster_onc
         .send()
         .await
         .expect(200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_imported_actor_type_belongs_to_the_app_that_its_keys_name() {
+    let app = App::plain().await;
+    let mut node = Setup::new("bookshop").app(&app).ready().await;
+    let cart = json!({"key": "pharmacy||Cart||tom||items", "value": ["aspirin"]});
+    let imported = import(&node, &cart.to_string(), &[]);
+    assert!(imported.status.success(), "{}", said(&imported));
+
+    app.set_config(json!({"entities": ["Cart"]}));
+    node.restart_ready().await;
+    node.wait_log("it belongs to pharmacy", TIMEOUT).await;
+    node.get_state("Cart", "tom", "items").await.expect(400);
 }
 
 #[tokio::test(flavor = "multi_thread")]

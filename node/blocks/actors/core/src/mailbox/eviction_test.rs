@@ -65,6 +65,37 @@ fn the_longest_idle_activation_of_a_host_is_evicted_for_another() {
 }
 
 #[test]
+fn a_pinned_activation_is_not_offered_for_rebalancing() {
+    let base = EpochToken {
+        cluster: ClusterId(1),
+        recovery_generation: 0,
+        partition: PartitionId(0),
+        epoch: Epoch(1),
+    };
+    let mut table = Mailboxes::new(base, MailboxLimits::default());
+    for number in 0..2 {
+        let request = TurnRequest {
+            actor: &cat(number),
+            call: CallId(number),
+            kind: RequestKind::Call,
+            chain: None,
+            config: MailboxTypeConfig::default(),
+        };
+        let admission = table.admit(Instant(0), request, || unreachable!("no reentrancy"));
+        let TurnAdmission::Start(start) = admission else {
+            panic!("not started: {admission:?}")
+        };
+
+        table.assign_host(start.turn, HERE);
+        if number == 0 {
+            table.pin_to_host(start.turn);
+        }
+        table.finish(Instant(1), start.turn, TurnEnd::Done);
+    }
+    assert_eq!(table.find_at_rest(0, 10), (vec![(cat(1), HERE)], None));
+}
+
+#[test]
 fn idle_actors_of_a_type_without_permits_do_not_hold_up_other_types() {
     let base = EpochToken {
         cluster: ClusterId(1),
