@@ -132,6 +132,14 @@ impl Node {
         self.client_command(args).output().expect("run the command")
     }
 
+    /// Runs a client command that must succeed, and returns what it prints.
+    pub fn printed(&self, args: &[&str]) -> String {
+        let output = self.run_command(args);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{args:?}: {error}");
+        String::from_utf8(output.stdout).expect("text")
+    }
+
     /// Builds a CLI command that targets this node.
     ///
     /// A gateway stores no operator token, so the command gets it from the node that the gateway

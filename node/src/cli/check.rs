@@ -25,11 +25,10 @@ use crate::boot::exposure;
 /// Whether the node would join other machines with mTLS, but has no credential for that.
 fn lacks_join_token(launch: &NodeLaunch) -> bool {
     let mtls = &launch.config.mtls;
-    let has_setting = mtls.token.is_some() || mtls.files.is_some() || mtls.enrolment.is_some();
     let has_file = |directory: &PathBuf| directory.join(TOKEN_FILE).is_file();
     mtls.enabled
         && names_other_machine(&launch.config.join)
-        && !has_setting
+        && !mtls.has_credential()
         && !launch.data.candidates().iter().any(has_file)
 }
 

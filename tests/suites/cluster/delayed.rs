@@ -74,16 +74,6 @@ async fn orders(node: &Node) -> Value {
     ask(node, &format!("topics?{ORDERS}")).await["topics"][0].take()
 }
 
-fn printed(node: &Node, words: &[&str]) -> String {
-    let output = node.run_command(words);
-    assert!(
-        output.status.success(),
-        "{words:?}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    String::from_utf8_lossy(&output.stdout).into_owned()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn delayed_events_outlast_their_owner_and_are_not_early() {
     let prepare = |at: usize, setup: Setup| {
@@ -118,7 +108,7 @@ async fn delayed_events_outlast_a_restart_and_a_restore_and_an_operator_lists_an
     }
     delayed_bulk(&old, &soon()).send().await.expect_empty();
     let url = old.setup().home().join("backups").display().to_string();
-    printed(&old, &["backup", &url]);
+    old.printed(&["backup", &url]);
     old.kill();
     old.restart_ready().await;
 
@@ -128,7 +118,7 @@ async fn delayed_events_outlast_a_restart_and_a_restore_and_an_operator_lists_an
         .arg("--partitions=3")
         .ready()
         .await;
-    printed(&node, &["restore", &url]);
+    node.printed(&["restore", &url]);
     expect_bulk(&app).await;
     assert_eq!(orders(&node).await["delayed"], 2 * KEYS);
 
@@ -145,7 +135,7 @@ async fn delayed_events_outlast_a_restart_and_a_restore_and_an_operator_lists_an
 
 async fn an_operator_lists_and_purges(node: &Node) {
     assert_eq!(orders(node).await["nextDueAt"], FAR);
-    assert!(printed(node, &["topics"]).contains(FAR));
+    assert!(node.printed(&["topics"]).contains(FAR));
     let metric = "callboard_pubsub_delayed_events{topic=\"orders\"}";
     eventually(TIMEOUT, metric, async || {
         (node.metric(metric).await == 2 * KEYS).then_some(())
@@ -160,11 +150,17 @@ async fn an_operator_lists_and_purges(node: &Node) {
         [&first, &rest].map(|page| page["events"].as_array().map(Vec::len)),
         [Some(5), Some(43)]
     );
-    assert!(printed(node, &["topics", "events", "orders", "--delayed"]).contains(fifth));
-    assert!(printed(node, &["topics", "show", "orders", "--event", fifth]).contains(FAR));
+    assert!(
+        node.printed(&["topics", "events", "orders", "--delayed"])
+            .contains(fifth)
+    );
+    assert!(
+        node.printed(&["topics", "show", "orders", "--event", fifth])
+            .contains(FAR)
+    );
 
     assert_eq!(
-        printed(node, &["topics", "purge", "orders"]),
+        node.printed(&["topics", "purge", "orders"]),
         "Deleted 96 events.\n"
     );
     assert_eq!(ask(node, &list).await["events"], json!([]));

@@ -12,15 +12,8 @@ use super::CAT;
 
 const FEED: &str = "/actors/cat/felix/method/remind/feed";
 
-fn printed(node: &Node, args: &[&str]) -> String {
-    let output = node.run_command(args);
-    let error = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{args:?}: {error}");
-    String::from_utf8(output.stdout).expect("text")
-}
-
 fn parked(node: &Node) -> Vec<Value> {
-    let listing = printed(node, &["reminders", "--parked", "--json"]);
+    let listing = node.printed(&["reminders", "--parked", "--json"]);
     let mut listing: Value = serde_json::from_str(&listing).expect("JSON");
     serde_json::from_value(listing["reminders"].take()).expect("a list")
 }
@@ -70,18 +63,18 @@ async fn a_parked_reminder_stays_whole_in_a_backup_until_an_operator_fires_it() 
 
     let backups = tempfile::tempdir().expect("a folder");
     let backups = backups.path().to_str().expect("text");
-    printed(&node, &["backup", backups]);
+    node.printed(&["backup", backups]);
     drop(node);
 
     let app = App::hosting(&[CAT]).await;
     let node = Setup::default().app(&app).ready().await;
-    printed(&node, &["restore", backups]);
+    node.printed(&["restore", backups]);
     assert_eq!(parked(&node).len(), 1);
     assert_eq!(app.count("/actors/"), 0);
 
     let fire = ["reminders", "fire", "--parked", "--type", CAT];
-    assert_eq!(printed(&node, &fire), "Fired 1.\n");
+    assert_eq!(node.printed(&fire), "Fired 1.\n");
     assert_eq!(app.calls_to(FEED)[0].json()["data"], data);
     assert_eq!(parked(&node).len(), 0);
-    assert_eq!(printed(&node, &fire), "Fired 0.\n");
+    assert_eq!(node.printed(&fire), "Fired 0.\n");
 }

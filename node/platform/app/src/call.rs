@@ -10,8 +10,8 @@ use http::{HeaderMap, Request as HttpRequest, Uri};
 /// The id of a turn's call chain. The app sends it back with calls that it makes during the turn.
 pub const REENTRANCY_ID: HeaderName = HeaderName::from_static("dapr-reentrancy-id");
 
-/// Changes each time the app must create the actor's instance anew. An SDK that still has an
-/// instance of another id discards it.
+/// Names the activation that a turn belongs to. An SDK discards its object of the actor if that is
+/// from another activation.
 pub const ACTIVATION_ID: HeaderName = HeaderName::from_static("dapr-actor-activation-id");
 
 /// The number of the reminder's occurrence, from 1.

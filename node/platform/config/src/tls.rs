@@ -30,7 +30,12 @@ pub struct MtlsConfig {
 impl MtlsConfig {
     /// Whether a setting of this node asks for encrypted links.
     pub fn is_wanted(&self) -> bool {
-        self.enabled || self.token.is_some() || self.files.is_some() || self.enrolment.is_some()
+        self.enabled || self.has_credential()
+    }
+
+    /// Whether a setting gives this node a way to prove that it may join.
+    pub fn has_credential(&self) -> bool {
+        self.token.is_some() || self.files.is_some() || self.enrolment.is_some()
     }
 }
 

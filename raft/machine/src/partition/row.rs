@@ -77,6 +77,7 @@ impl StoredReminder {
     pub fn pending_number(&self) -> u64 {
         (self.number() - u64::from(self.is_parked())).max(1)
     }
+
     /// The number of the next firing in the schedule, from 1.
     pub fn number(&self) -> u64 {
         self.occurrence.saturating_add(self.skipped)

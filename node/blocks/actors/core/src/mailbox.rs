@@ -341,18 +341,14 @@ impl Mailboxes {
     /// Sets the host of a running turn's activation. Later turns of the activation go to the same
     /// host.
     pub fn assign_host(&mut self, turn: TurnId, host: NodeId) {
-        if self.find_entry(turn).is_some()
-            && let Some(life) = &mut self.slots[turn.slot].life
-        {
+        if let Some(life) = self.life_of(turn) {
             life.host = Some(host);
         }
     }
 
     /// Keeps a running turn's activation from being rebalanced, because its usual host refuses it.
     pub fn pin_to_host(&mut self, turn: TurnId) {
-        if self.find_entry(turn).is_some()
-            && let Some(life) = &mut self.slots[turn.slot].life
-        {
+        if let Some(life) = self.life_of(turn) {
             life.is_pinned = true;
         }
     }
@@ -360,11 +356,13 @@ impl Mailboxes {
     /// Returns the plan that decides which turns of this turn's activation carry the actor's state
     /// to the host. `None` if the turn has ended.
     pub fn carry_plan(&mut self, turn: TurnId) -> Option<&mut CarryPlan> {
+        self.life_of(turn).map(|life| &mut life.carry)
+    }
+
+    /// Returns the activation of a turn, unless the turn has ended.
+    fn life_of(&mut self, turn: TurnId) -> Option<&mut ActivationLife> {
         self.find_entry(turn)?;
-        self.slots[turn.slot]
-            .life
-            .as_mut()
-            .map(|life| &mut life.carry)
+        self.slots[turn.slot].life.as_mut()
     }
 
     /// Decides what happens to a request to a known actor.

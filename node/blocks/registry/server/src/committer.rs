@@ -188,7 +188,8 @@ impl RequestCommitter {
                 .disk
                 .is_short_for(GroupId::Partition(PartitionId::REGISTRY))
         };
-        // Clients register their services again, but nobody repeats these.
+        // A node without a data directory loses its rows at a restart. Clients then register their
+        // services again, but nobody writes configuration values or bundles a second time.
         let is_lasting = |write: &RowWrite| {
             let tables = [RegistryTable::Configuration, RegistryTable::BundleRevision];
             matches!(write, RowWrite::Put { key, .. } if tables.iter().any(|it| it.contains(key)))

@@ -31,7 +31,9 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 
 /// The default address of apps.
 const LOOPBACK: &str = "127.0.0.1";
-/// A refusal proves that an app has ended. After this time, its next process may already be at work.
+/// Callers take a refused connection as proof that the app's process has ended. If the attempt over
+/// IPv6 delays that news for longer than this, a new process may have started, so the dial counts as
+/// timed out.
 const MAX_REFUSAL_AGE: Duration = Duration::from_millis(100);
 
 /// The address of a server, and how to connect to it.
