@@ -71,6 +71,11 @@ impl NodeCredentials {
         }
     }
 
+    /// Whether the last start has had mTLS by a join token: see [`Keyring::has_token_file`].
+    pub fn has_token_file(&self) -> bool {
+        matches!(self, Self::Member(keyring) if keyring.has_token_file())
+    }
+
     /// Stores the join token, if the node has one: see [`Keyring::store_token`].
     pub fn store_token(&self, keys: Option<&ClusterSecrets>) -> anyhow::Result<()> {
         self.keyring()

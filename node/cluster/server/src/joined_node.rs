@@ -307,7 +307,8 @@ fn resume_membership(local: &LocalNode, mode: JoinMode<'_>) -> anyhow::Result<()
     let was_reachable = local_address
         .parse::<SocketAddr>()
         .map_or(!local_address.is_empty(), |at| !at.ip().is_loopback());
-    let alone = !(was_reachable && local.config.mtls.is_implied)
+    let was_open = was_reachable && !local.credentials.has_token_file();
+    let alone = !(was_open && local.config.mtls.is_implied)
         && state
             .nodes
             .iter()

@@ -238,6 +238,12 @@ impl Keyring {
         }
     }
 
+    /// Whether the last start has had mTLS. After a crash, the stored state may lack the keys that
+    /// the log has.
+    pub fn has_token_file(&self) -> bool {
+        self.inner.file.exists()
+    }
+
     /// Writes the join token into its file. Call this only if the cluster has accepted the token:
     /// the node has joined with it, or is the only member. `keys` are those of the cluster.
     pub fn store_token(&self, keys: Option<&ClusterSecrets>) -> anyhow::Result<()> {
