@@ -142,6 +142,7 @@ async fn a_grpc_app_is_reached_through_another_node_with_its_whole_answer() {
 async fn actors_behind_a_stream_are_reached_through_every_node_and_move_with_it() {
     let home = Setup::new("home").sharing_types().ready().await;
     let guest = Setup::new("guest")
+        .sharing_types()
         .arg(format!("--join={}", home.peer()))
         .ready()
         .await;

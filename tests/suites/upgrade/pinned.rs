@@ -62,7 +62,7 @@ async fn a_new_app_does_not_get_an_actor_type_from_before_types_had_owners() {
         bookshop.wait_log(&advice, TIMEOUT).await;
     }
     let count = bookshop.get_state("Ticket", "shared", "count").await;
-    count.expect(400);
+    count.expect(403);
 
     let count = site.billing.node.get_state("Ticket", "shared", "count");
     assert_eq!(count.await.expect(200).json(), 1);

@@ -139,7 +139,7 @@ async fn an_imported_actor_type_belongs_to_the_app_that_its_keys_name() {
     app.set_config(json!({"entities": ["Cart"]}));
     node.restart_ready().await;
     node.wait_log("it belongs to pharmacy", TIMEOUT).await;
-    node.get_state("Cart", "tom", "items").await.expect(400);
+    node.get_state("Cart", "tom", "items").await.expect(403);
 }
 
 #[tokio::test(flavor = "multi_thread")]
