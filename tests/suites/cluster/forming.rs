@@ -232,6 +232,18 @@ async fn nodes_that_are_killed_during_bootstrap_still_form_one_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_expects_only_itself_forms_a_cluster_although_it_joins_its_own_address() {
+    let setup = Setup::new("alone").arg("--bootstrap-expect=1");
+    let join = format!("--join=localhost:{}", setup.peer().port());
+    let mut node = setup.arg(join).ready().await;
+
+    let formed = cluster_of(&mut node).await;
+    node.kill();
+    node.restart().await;
+    assert_eq!(cluster_of(&mut node).await, formed);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_comes_late_joins_and_one_that_is_missing_is_waited_for() {
     let mut first = Setup::new("first").arg("--bootstrap-expect=3").spawn();
     let join = format!("--join={}", first.peer());

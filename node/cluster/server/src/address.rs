@@ -135,6 +135,26 @@ pub(crate) async fn resolve_all(names: &[String]) -> Vec<String> {
     found
 }
 
+/// Whether `name` leads to the node with these listeners.
+pub(crate) async fn is_own(name: &str, listeners: &PeerListeners) -> bool {
+    let addresses = resolve_all(&[name.to_owned()]).await;
+    addresses.iter().any(|address| {
+        address
+            .parse::<SocketAddr>()
+            .is_ok_and(|address| address.port() == listeners.port && listens_on(listeners, address))
+    })
+}
+
+/// Whether a connection to `address` would reach one of the listeners. Another node of this machine
+/// may have the same port on another address.
+fn listens_on(listeners: &PeerListeners, address: SocketAddr) -> bool {
+    let mut bound = listeners.links.iter().flat_map(|link| link.local_addr());
+    bound.any(|bound| {
+        let is_local = || UdpSocket::bind((address.ip(), 0)).is_ok();
+        bound.ip() == address.ip() || (bound.ip().is_unspecified() && is_local())
+    })
+}
+
 /// The functions that find an IP address if none is configured: for a name, and for this machine.
 type AddressLookup = (fn(&str) -> Option<IpAddr>, fn() -> Option<IpAddr>);
 

@@ -126,6 +126,10 @@ impl ClusterJoin<'_> {
 
         let join = &self.local.config.join;
         if !join.is_empty() {
+            if self.expects_only_itself().await {
+                self.form_alone().await?;
+                return self.register_locally(None);
+            }
             self.secure_links(KeySource::Joins { local_token: None })?;
             self.join_any(|| join.clone()).await?;
             return self.register_locally(None);
@@ -179,6 +183,21 @@ impl ClusterJoin<'_> {
             // Without an address, `join_any` returns at once.
             tokio::time::sleep(until.saturating_since(clock::monotonic())).await;
         }
+    }
+
+    /// Whether this node has `--bootstrap-expect 1`, and `--join` names no other node.
+    async fn expects_only_itself(&self) -> bool {
+        let config = &self.local.config;
+        if !config.bootstrap.is_expect_given || config.role == Some(NodeRole::Gateway) {
+            return false;
+        }
+
+        for address in &config.join {
+            if !crate::address::is_own(address, &self.local.listeners).await {
+                return false;
+            }
+        }
+        true
     }
 
     /// The addresses of `--join`, and those of the nodes of this machine that have a cluster.

@@ -461,6 +461,8 @@ pub struct BootstrapConfig {
     /// `--bootstrap-expect`: the number of nodes that form the cluster together. With 1, this node
     /// can form it by itself.
     pub expect: u32,
+    /// Whether the user has given `--bootstrap-expect`. Otherwise a node with `--join` only joins.
+    pub is_expect_given: bool,
 }
 
 impl Default for BootstrapConfig {
@@ -470,6 +472,7 @@ impl Default for BootstrapConfig {
             auto_split: true,
             replicas: 3,
             expect: 1,
+            is_expect_given: false,
         }
     }
 }

@@ -100,6 +100,7 @@ pub(super) fn bootstrap(reader: &mut FlagReader<'_>, role: Option<NodeRole>) -> 
         auto_split,
         replicas,
         expect: cluster_flags::bootstrap_expect(reader, role),
+        is_expect_given: reader.flags.has("bootstrap-expect"),
     }
 }
 
