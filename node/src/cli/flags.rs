@@ -230,6 +230,18 @@ impl FlagValues {
             .collect()
     }
 
+    /// Resolves the flags that name a file or a directory against the working directory.
+    pub fn make_paths_absolute(&mut self) {
+        let names_file = |flag: &&FlagSpec| flag.value_name == "FILE" || flag.value_name == "DIR";
+        for flag in FLAGS.iter().filter(names_file) {
+            for value in self.values.get_mut(flag.name).into_iter().flatten() {
+                if let Ok(path) = std::path::absolute(&*value) {
+                    *value = path.display().to_string();
+                }
+            }
+        }
+    }
+
     /// Adds the environment's value for each flag that is absent.
     pub fn fill_from_env(&mut self, env: &callboard_os::env::ProcessEnv) {
         for flag in FLAGS {

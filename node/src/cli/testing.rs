@@ -89,9 +89,12 @@ pub fn grammar() -> Command {
 impl TestArgs {
     /// Reads what [`grammar`] has matched.
     pub fn from_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        // Each node runs in the directory of its app.
+        let mut node_flags = flags::read_values(matches);
+        node_flags.make_paths_absolute();
         Ok(Self {
             options: TestOptions::from_arg_matches(matches)?,
-            node_flags: flags::read_values(matches),
+            node_flags,
         })
     }
 

@@ -44,7 +44,9 @@ impl UserProject {
     }
 
     fn write(&self, name: &str, text: &str) {
-        std::fs::write(self.path().join(name), text).expect("write a file");
+        let file = self.path().join(name);
+        std::fs::create_dir_all(file.parent().expect("a folder")).expect("make a folder");
+        std::fs::write(file, text).expect("write a file");
     }
 
     fn command(&self, args: &[&str]) -> Command {

@@ -30,6 +30,27 @@ fn write_two_apps(project: &UserProject, port: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_flag_names_its_file_from_the_working_directory_also_if_the_app_has_another() {
+    let project = UserProject::new();
+    let command = ["sh", "-c", FILE_SERVER];
+    let app = json!({ "appID": "shop", "appDirPath": "shop", "appPort": 8080, "command": command });
+    project.write("dapr.yaml", &json!({ "apps": [app] }).to_string());
+    project.write("shop/count", "7");
+    project.write("ingress.yaml", "routes: { /shop: app:shop }");
+
+    let tests = project
+        .start_tests(&["--ingress-environment=ingress.yaml"])
+        .await;
+    let count = request(
+        tests.address("CALLBOARD_INGRESS_PORT"),
+        "GET",
+        "/shop/count",
+    );
+    assert_eq!(count.send().await.expect(200).text(), "7");
+    tests.terminate().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn two_runs_of_one_project_share_neither_ports_nor_data_nor_clocks() {
     let project = UserProject::new();
     let taken = TcpListener::bind(ports::free_address()).expect("a port");
