@@ -66,7 +66,8 @@ impl DaprLines {
             line.insert(name.to_owned(), text.into());
         }
 
-        escape_unicode_controls(match self.format {
+        // JSON allows most of these characters in a string.
+        callboard_util::human::escape_unprintable(&match self.format {
             DaprLineFormat::Json => Value::Object(line).to_string(),
             DaprLineFormat::Logfmt => logfmt(line),
         })
@@ -116,28 +117,6 @@ fn logfmt(mut line: Map<String, Value>) -> String {
             Some(_) | None => format!("{name}={value}"),
         });
     pairs.collect::<Vec<_>>().join(" ")
-}
-
-/// Escapes the characters that JSON allows in a string, although they may control a terminal, break
-/// the line or reverse its direction.
-fn escape_unicode_controls(line: String) -> String {
-    let is_control = |character: char| {
-        character.is_control()
-            || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
-    if !line.contains(is_control) {
-        return line;
-    }
-
-    let mut escaped = String::with_capacity(line.len());
-    for character in line.chars() {
-        if is_control(character) {
-            escaped += &format!("\\u{:04x}", u32::from(character));
-        } else {
-            escaped.push(character);
-        }
-    }
-    escaped
 }
 
 /// Whether a text may contain this character without quotes.

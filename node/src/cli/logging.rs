@@ -14,9 +14,11 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use callboard_util::human::escape_unprintable;
 use tracing::{Event, Metadata, Subscriber};
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::format::{Format, Writer};
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Format, Writer};
 use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriter, MakeWriterExt};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
@@ -147,6 +149,7 @@ pub fn init(settings: &LogSettings) -> Result<(), String> {
             };
             builder
                 .with_ansi(on_terminal)
+                .fmt_fields(PrintableFields)
                 .event_format(text_lines)
                 .try_init()
         }
@@ -154,6 +157,24 @@ pub fn init(settings: &LogSettings) -> Result<(), String> {
     // Only tests call this twice in one process. The first subscriber is good enough for them.
     drop(result);
     Ok(())
+}
+
+/// Writes the message and the fields of an event. Their texts come from apps and clients, which must
+/// neither control a terminal nor forge a line.
+struct PrintableFields;
+
+impl FormatFields<'_> for PrintableFields {
+    fn format_fields<R: RecordFields>(
+        &self,
+        mut writer: Writer<'_>,
+        fields: R,
+    ) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+
+        let lines: Vec<_> = text.split('\n').map(escape_unprintable).collect();
+        writer.write_str(&lines.join("\n    "))
+    }
 }
 
 /// Writes text for people, but the audit log as logfmt.

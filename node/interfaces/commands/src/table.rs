@@ -96,24 +96,7 @@ pub fn cell(value: Option<&Value>) -> String {
 ///
 /// Ids and names come from API clients, which must not be able to control the operator's terminal.
 pub fn printable(text: &str) -> String {
-    text.chars()
-        .map(|c| {
-            if c.is_control() || is_bidi_control(c) {
-                ' '
-            } else {
-                c
-            }
-        })
-        .collect()
-}
-
-/// Returns whether `c` has the Unicode property `Bidi_Control`. These characters change the order
-/// in which a terminal shows the text.
-const fn is_bidi_control(c: char) -> bool {
-    matches!(
-        c,
-        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
-    )
+    text.replace(human::is_unprintable, " ")
 }
 
 fn fit(cell: &str, max_width: usize) -> String {

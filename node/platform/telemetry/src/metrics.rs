@@ -6,13 +6,14 @@
 //! library `prometheus` counts them and writes the page. Values that the node has anyway are read
 //! when a client requests the page ([`Metrics::register_computed`]).
 //!
-//! `path_labels` limits the number of label values. `path_patterns` and `label_rules` apply the
-//! user's patterns and rewrites.
+//! `path_labels` and `histogram_limit` limit the number of label values. `path_patterns` and
+//! `label_rules` apply the user's patterns and rewrites.
 //!
 //! Sources: Prometheus' page "Exposition formats" (text format 0.0.4), and Dapr's page "Configure
 //! metrics".
 
 pub mod calls;
+mod histogram_limit;
 mod label_rules;
 mod path_labels;
 mod path_patterns;
@@ -25,6 +26,8 @@ use callboard_config::metrics::MetricsSpec;
 use callboard_http::body::Body;
 use callboard_http::error::text;
 use callboard_http::server::{RequestHandler, ResponseFuture, ServedResponse};
+use callboard_util::human;
+use histogram_limit::HistogramLimit;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -67,6 +70,7 @@ impl PortResponses {
 pub struct Metrics {
     registry: Registry,
     rules: LabelRules,
+    histograms: HistogramLimit,
 }
 
 impl Metrics {
@@ -79,6 +83,7 @@ impl Metrics {
         let metrics = Self {
             registry,
             rules: LabelRules::new(spec),
+            histograms: HistogramLimit::default(),
         };
 
         // The library has the metrics of the process only on Linux.
@@ -133,6 +138,8 @@ impl Metrics {
     pub fn render(&self) -> String {
         let mut page = self.registry.gather();
         self.rules.apply(&mut page);
+        self.histograms.apply(&mut page);
+        page.iter_mut().for_each(escape_labels);
 
         // Dapr sorts labels by name, and scripts search its page for such lines. The library puts
         // `app_id` last.
@@ -149,6 +156,14 @@ impl Metrics {
 
         let text = TextEncoder::new().encode_to_string(&page);
         text.expect("the registry leaves out metrics without samples")
+    }
+}
+
+/// Apps choose label values, which must not control the terminal of someone who reads the page.
+fn escape_labels(family: &mut MetricFamily) {
+    let mut labels = family.get_metric().iter().flat_map(Metric::get_label);
+    if labels.any(|label| label.value().contains(human::is_unprintable)) {
+        label_rules::rewrite_labels(family, |_, value| human::escape_unprintable(value));
     }
 }
 

@@ -8,6 +8,29 @@ use std::fmt::Display;
 use callboard_types::Timestamp;
 use chrono::{DateTime, SecondsFormat};
 
+/// Whether a character may control a terminal, break a line, or change the order in which a text is
+/// shown (the Unicode property `Bidi_Control`).
+pub fn is_unprintable(character: char) -> bool {
+    character.is_control()
+        || matches!(
+            character,
+            '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
+        )
+}
+
+/// Writes each [unprintable](is_unprintable) character as in JSON: `\u001b`.
+pub fn escape_unprintable(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_unprintable(character) {
+            escaped += &format!("\\u{:04x}", u32::from(character));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
 /// Formats a whole number with commas between its thousands: `1,234,567`.
 pub fn count(number: impl Display) -> String {
     let mut text = number.to_string();
@@ -96,6 +119,18 @@ pub fn rfc3339(at: Timestamp) -> String {
         || "beyond the calendar".to_owned(),
         |at| at.to_rfc3339_opts(SecondsFormat::Millis, true),
     )
+}
+
+/// Describes an app's failed response by its status and the start of its body, in one line.
+pub fn failed_response(status: impl Display, body: &[u8]) -> String {
+    const MAX_QUOTED_BYTES: usize = 300;
+
+    let start = String::from_utf8_lossy(&body[..body.len().min(MAX_QUOTED_BYTES)]);
+    let words: Vec<&str> = start.split_whitespace().collect();
+    match escape_unprintable(&words.join(" ")).as_str() {
+        "" => format!("the app has answered {status}"),
+        text => format!("the app has answered {status}: {text}"),
+    }
 }
 
 /// Truncates a text to `limit` characters, and appends an ellipsis if it was longer.

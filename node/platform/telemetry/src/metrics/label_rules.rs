@@ -54,29 +54,33 @@ impl LabelRules {
                 continue;
             };
 
-            let mut samples = BTreeMap::<Vec<String>, Metric>::new();
-            for mut sample in family.take_metric() {
-                let mut values = Vec::new();
-                for label in sample.mut_label() {
-                    let value = apply_rewrites(
-                        rules.iter().filter(|rule| rule.label == label.name()),
-                        label.value(),
-                    );
-                    label.set_value(value.clone());
-                    values.push(value);
-                }
-
-                match samples.entry(values) {
-                    Entry::Vacant(slot) => {
-                        slot.insert(sample);
-                    }
-                    Entry::Occupied(mut existing) => merge_sample(existing.get_mut(), &sample),
-                }
-            }
-
-            family.set_metric(samples.into_values().collect());
+            rewrite_labels(family, |label, value| {
+                apply_rewrites(rules.iter().filter(|rule| rule.label == label), value)
+            });
         }
     }
+}
+
+/// Replaces the value of each label, and adds up the samples whose labels become equal. `rewrite`
+/// gets the name and the value.
+pub(super) fn rewrite_labels(family: &mut MetricFamily, rewrite: impl Fn(&str, &str) -> String) {
+    let mut samples = BTreeMap::<Vec<String>, Metric>::new();
+    for mut sample in family.take_metric() {
+        let mut values = Vec::new();
+        for label in sample.mut_label() {
+            let value = rewrite(label.name(), label.value());
+            label.set_value(value.clone());
+            values.push(value);
+        }
+
+        match samples.entry(values) {
+            Entry::Vacant(slot) => {
+                slot.insert(sample);
+            }
+            Entry::Occupied(mut existing) => merge_sample(existing.get_mut(), &sample),
+        }
+    }
+    family.set_metric(samples.into_values().collect());
 }
 
 /// Returns the rules for `label` of all metrics whose names begin with `prefix`.
