@@ -365,7 +365,9 @@ async fn wait_for_shutdown(node: &NodeContext) -> u8 {
     }
 
     // As in Dapr, a blocked shutdown lets the app publish, but gives it no more events.
-    node.blocks.pubsub.subscriber.drain();
+    let subscriber = &node.blocks.pubsub.subscriber;
+    let has_subscriptions = !subscriber.offers().borrow().all.is_empty();
+    subscriber.drain();
 
     // After `leave`, this node's app may run no more turns for other nodes, whose calls would wait
     // until it stops. So such a node does not block its shutdown.
@@ -377,9 +379,16 @@ async fn wait_for_shutdown(node: &NodeContext) -> u8 {
         );
         let mut app = node.app().watch();
         let with_app = node.app().is_initialized();
+        let end_streams = async {
+            // The clients of the app would miss the events that it no longer gets.
+            if has_subscriptions {
+                subscriber.finish(block).await;
+                node.app().end_client_streams();
+            }
+        };
         tokio::select! {
             biased;
-            () = tokio::time::sleep(block) => {}
+            ((), ()) = futures_util::future::join(tokio::time::sleep(block), end_streams) => {}
             _ = app.wait_for(|view| with_app && !view.healthy) => {}
             () = wait_for_failure(node) => return 1,
         }

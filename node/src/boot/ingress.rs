@@ -66,6 +66,8 @@ pub fn start(
             started: clock::monotonic(),
         },
         metrics,
+        stats: node.app().stats().clone(),
+        namespace: config.namespace.clone(),
         tasks: node.tasks().clone(),
         max_body: config.http.max_body,
         dir: node.cluster.joined.local.dir.clone(),
@@ -78,7 +80,8 @@ pub fn start(
     let proxy_queries = &node.blocks.proxy_queries;
     proxy_queries.connect(&ingress, node.ports.ingress);
 
-    let server = IngressServer::new(ingress.clone(), config.limits.requests, limits.connections);
+    let connections = callboard_base::descriptors::budget().ports;
+    let server = IngressServer::new(ingress.clone(), config.limits.requests, connections);
     for listener in plain {
         http.serve("ingress", listener, server.clone())?;
     }

@@ -4,7 +4,7 @@
 //!
 //! 1. The node notifies the other nodes that it is draining, and hands over what it owns.
 //! 2. In-flight events, activities, turns and invocations finish, and active actors get their
-//!    `DELETE`.
+//!    `DELETE`. The websockets and event streams of the app's clients end with the events.
 //! 3. The node signals the app to stop, if it has started the app, and waits for it in any case.
 //! 4. The node closes its servers, flushes the last writes to the backup, and closes its links to
 //!    other nodes.
@@ -190,10 +190,12 @@ pub async fn drain(
         node.cluster.hand_over(grace / 2, turn_deadline),
         flush_backup(node, BACKUP_FLUSH_TIMEOUT.min(grace / 5)),
         // Before the actors end, because the handler of an event may call them.
-        node.blocks
-            .pubsub
-            .subscriber
-            .finish(turn_deadline.saturating_since(clock::monotonic())),
+        async {
+            let remaining = turn_deadline.saturating_since(clock::monotonic());
+            node.blocks.pubsub.subscriber.finish(remaining).await;
+            // The app gets no more events, so its clients would miss them.
+            node.app().end_client_streams();
+        },
         node.blocks
             .workflows
             .workers()

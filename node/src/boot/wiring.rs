@@ -129,6 +129,7 @@ fn start_parts(
         pubsub.subscriber(),
     );
     let handlers = statistics::serve_peers(handlers, app.stats());
+    let handlers = callboard_api::past_events::serve_peers(handlers, tasks.problems().clone());
     let kubernetes = config.secrets.kubernetes.clone();
     let handlers = pod_cache.clone().serve_peers(handlers, kubernetes, tasks);
 
@@ -139,6 +140,7 @@ fn start_parts(
 
     // 4. The parts and tasks that follow the cluster.
     pod_cache.connect(gossip.view());
+    registry.connect_gossip(gossip.view());
     let group_owners = Box::new(RegistryGroupOwners(registry.names().clone()));
     let blocks = BuildingBlocks {
         pubsub: pubsub.start(gossip, queries, app.clone(), group_owners),

@@ -14,7 +14,16 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     ),
     (
         "Watch the cluster",
-        &["console", "status", "top", "calls", "nodes", "partitions"],
+        &[
+            "console",
+            "status",
+            "acknowledge",
+            "top",
+            "calls",
+            "traces",
+            "nodes",
+            "partitions",
+        ],
     ),
     (
         "Data of apps",

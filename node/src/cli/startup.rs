@@ -50,7 +50,8 @@ pub(super) fn prepare(
     log_notices(&launch);
     let mut config = launch.config;
     descriptors::init_budget(OptionalParts {
-        app: config.app.is_some(),
+        // A gateway whose app has no port still carries that app's streams.
+        app: config.is_sidecar(),
         ingress: config.ingress.port.is_some() || config.ingress.tls_port.is_some(),
         registry: config.registry.has_own_ports(),
     });

@@ -28,6 +28,9 @@ pub const MAPS_STORE: &str = "@keyValueMaps";
 pub const CACHES_STORE: &str = "@caches";
 /// The store of the marks that `callboard import` leaves. No component can have this name.
 pub const IMPORTS_STORE: &str = "@imports";
+/// The store that names the dropped firings which an operator has repeated. No component can have
+/// this name.
+pub const REPEATED_FIRINGS_STORE: &str = "@repeatedFirings";
 /// The first character of the names of the node's own stores.
 pub const RESERVED_STORE_PREFIX: char = '@';
 

@@ -14,7 +14,7 @@ pub fn actor_timer(data: &[u8]) {
     assert!(
         serde_json::from_slice::<Value>(&request.callback_body()).is_ok() || request.data.is_some()
     );
-    let mut table = TimerTable::new(1);
+    let mut table = TimerTable::new(1, usize::MAX);
     let actor = ActorKey::new("default", "T", "I");
     if table.put(&actor, "N", request, NOW, NOW).is_err() {
         return;

@@ -12,11 +12,14 @@ let meet = null;
 const bothRun = () => (meet ? meet() : new Promise((resolve) => (meet = resolve)));
 const transfers = new AbortController();
 const fired = [];
+let isRepaired = false;
 
 // `turn` is a Turn. A name with a capital letter is an actor type, and another one is a path of the app.
 const APPS = {
   storefront: {
     browse: (turn) => turn.invoke("orders", "history"),
+    // The nodes keep the trace of such a slow call.
+    linger: () => busy(2100),
     Cart: {
       async add(turn, item) {
         const items = [...((await turn.load("items")) ?? []), item].slice(-2);
@@ -32,6 +35,10 @@ const APPS = {
   },
   orders: {
     history: () => [],
+    parcels() {
+      if (!isRepaired) throw new Error("the depot is closed");
+    },
+    repair: () => (isRepaired = true),
     Order: {
       async place(turn, order) {
         await turn.call("Stock", order.sku, "reserve", order);

@@ -103,6 +103,9 @@ async function findsAndChangesAnActor() {
   await sees("#stored a", "Cart/mary");
   assert.equal(await page.locator("#stored tbody tr", { hasText: "Cart/ada" }).count(), 0);
   await picture("actors-search");
+  await page.fill("#search", "Cart/mary");
+  await page.keyboard.press("Enter");
+  await sees("h1", "Actors of the type Cart");
   await follow("#stored a", "Cart/mary", "actor");
   await sees("#place", "node-1");
   await row("state", "WINTER10").getByText("in 2 h").waitFor();
@@ -122,6 +125,12 @@ async function findsAndChangesAnActor() {
   const coupon = row("state", "coupon");
   await coupon.getByText("Edit").click();
   await coupon.locator("textarea").fill('"SPRING20"');
+  // The app changes the value while the editor is open.
+  await ask("POST", `${actor("Cart", "mary")}/method/remember`, { key: "coupon", value: "AUTUMN5" });
+  await button(coupon, "Save").click();
+  await reports("The value has changed meanwhile.", false);
+  await sees("#state pre", "AUTUMN5");
+  assert.equal(await coupon.locator("textarea").inputValue(), '"SPRING20"');
   await button(coupon, "Save").click();
   await reports("The value is saved.");
   assert.equal(await ask("POST", `${actor("Cart", "mary")}/method/total`), 1650);
@@ -133,31 +142,46 @@ async function findsAndChangesAnActor() {
   await page.click("#confirm-yes");
   await reports("The value is deleted.");
   await misses("#state tbody tr", "coupon");
+
+  await open("/actor?type=Kart&id=mary", "actor");
+  await button(page, "Delete actor").click();
+  await page.click("#confirm-yes");
+  await reports("no app has the actor type Kart", false);
 }
 
-// A dropped reminder is a problem for an hour, so no later step sees "All is well".
 async function firesRemindersAndJobs() {
   const once = { dueTime: "0s", failurePolicy: { drop: {} } };
   await ask("POST", `${actor("Order", "of-mary")}/reminders/send-invoice`, once, 1);
   await follow("nav a", "Overview", "overview");
-  await sees("#verdict", "reminders of Order were dropped");
+  await button(find("#verdict .item", "reminders of Order were dropped"), "Acknowledge").click();
+  await reports("It is acknowledged.");
+  await misses("#verdict .item", "reminders of Order were dropped");
   await follow("nav a", "Reminders and jobs", "reminders");
   await Promise.all([sees("#schedule", "Account/ada"), sees("#schedule", "nightly-report")]);
   await picture("reminders", "narrow");
-  await button(row("schedule", "abandoned-cart"), "Fire now").click();
+  // The second click comes when the first is done.
+  const fireNow = button(row("schedule", "abandoned-cart"), "Fire now");
+  await fireNow.click();
   await reports("Fired: 1.");
-  await eventually("the reminder arrives", async () => (await firedAtStorefront()).includes("abandoned-cart"));
+  const submissions = [];
+  page.on("request", (request) => request.method() === "POST" && submissions.push(request.url()));
+  await fireNow.dispatchEvent("click", { detail: 2 });
+  await page.waitForResponse((response) => response.url().includes("/reminders"));
+  assert.deepEqual([submissions, await firedAtStorefront()], [[], ["abandoned-cart"]]);
 
   await find(".tabs a", "Dropped").click();
   await sees("#dropped", "send-invoice");
   await picture("dropped");
   await button(row("dropped", "send-invoice"), "Fire again").click();
   await reports("Fired: 1.");
-  await eventually(
-    "it arrives again",
-    async () => (await firedAtOrders()).filter((name) => name === "send-invoice").length > 1,
-  );
+  await misses("#dropped tbody tr", "send-invoice");
+  await open("/reminders?view=dropped&type=Order", "reminders");
+  await button(page, "Fire all again").click();
+  await page.click("#confirm-yes");
+  await reports("Fired: 0.");
+  assert.equal((await firedAtOrders()).filter((name) => name === "send-invoice").length, 2);
 
+  await open("/reminders", "reminders");
   await find(".tabs a", "Jobs").click();
   await sees("#schedule h2", "Jobs");
   await picture("jobs");
@@ -184,6 +208,12 @@ async function readsSlowAndFailedCalls() {
   await sees("#waterfall tr", /Account\/ken.charge.*node-3/s);
   await sees("#waterfall", "card declined");
   await picture("trace-failed", "dark", "narrow");
+
+  const slowly = await fetch(`${cluster.ingress}/store/linger`);
+  await open("/traces", "traces");
+  await page.fill("#filter [name=id]", slowly.headers.get("traceparent"));
+  await page.keyboard.press("Enter");
+  await Promise.all([sees("#waterfall", /ingress: GET \/store.*storefront\/linger/s), sees("#summary", "no error")]);
 }
 
 async function readsServicesAndSetsConfiguration() {
@@ -197,12 +227,22 @@ async function readsServicesAndSetsConfiguration() {
   await follow("nav a", "Configuration", "configuration");
   await Promise.all([sees("#items", "Winter sale"), sees("#kie", "31500")]);
   await picture("configuration");
+  await find("#items summary", "Add an item").click();
+  await page.fill("#items [name=key]", "banner");
+  await page.fill("#items [name=body]", "Summer sale");
+  await button(find("#items"), "Save").click();
+  await reports("the item exists", false);
+
   await follow("#items a", "free-shipping-from", "item");
   await find("#value summary", "Edit").click();
   await page.fill("#value textarea", "2500");
+  for (const value of ["3000", "2900"]) await ask("POST", "/v1.0/state/settings", [{ key: "free-shipping-from", value }]);
+  await button(find("#value"), "Save").click();
+  await reports("The value has changed meanwhile.", false);
+  await sees("#value pre", "2900");
   await button(find("#value"), "Save").click();
   await reports("The item is saved.");
-  await sees("#history", /2500.*3500.*5000/s);
+  await sees("#history", /2500.*2900.*3000.*3500.*5000/s);
   await picture("item");
 }
 
@@ -226,6 +266,27 @@ async function tracesAProxy() {
   await traceProxy("mary");
   await sees("#trace tr", /Refuse-Robots.*skipped/s);
   await picture("proxy");
+
+  await open("/proxies", "proxies");
+  await row("proxies", "app:storefront").getByText("Trace").click();
+  await button(find("#trace"), "Trace the next request").click();
+  await eventually("a request of the route is traced", async () => {
+    await (await fetch(`${cluster.ingress}/store/fired`)).text();
+    return page.locator("#trace .outcome", { hasText: "GET /store/fired: status 200" }).count();
+  });
+}
+
+// The handler fails until `repair` is called.
+async function deliversAParkedEvent() {
+  await ask("POST", "/v1.0/publish/pubsub/parcels", {}, 1);
+  await open("/topic?pubsub=pubsub&topic=parcels&group=orders", "topic");
+  await sees("#parked", "the depot is closed");
+  await follow("#parked td a", "", "event");
+  await sees("#event", "Parked");
+  await ask("POST", "/v1.0/invoke/orders/method/repair");
+  await button(page, "Deliver again").click();
+  await reports("Events that are queued for delivery: 1.");
+  await sees("#event", "This event is not parked");
 }
 
 async function seesTheLoad() {
@@ -373,8 +434,10 @@ async function endsAWorkflow() {
   await button(page, "Raise").click();
   await reports("The event is raised.");
   await button(page, "Terminate").click();
+  // It ends while the user reads the question.
+  await ask("POST", "/v1.0/workflows/dapr/order-17/terminate");
   await page.click("#confirm-yes");
-  await reports("It is terminated.");
+  await reports("the instance has ended as", false);
 }
 
 async function changesWorkflowsByFilter() {
@@ -406,11 +469,14 @@ async function changesWorkflowsByFilter() {
 
 async function seesANodeDieAndReturn() {
   await open("/cluster", "cluster");
+  const paymentInstances = async () => (await ask("GET", "/cluster/v1/instances?service=payments")).instances.length;
+  assert.equal(await paymentInstances(), 1);
   await withoutReload(async () => {
     console.log("please kill node-3");
     await sees("#nodes tr[data-tone=bad]", /node-3.*down/s);
     await sees("#ring .band.missing");
     await picture("cluster-node-down");
+    await eventually("its instance leaves the registry", async () => (await paymentInstances()) === 0);
     console.log("please start node-3");
     await sees("#nodes tr[data-tone=plain]", /node-3.*up.*payments/s);
     await misses("#ring .band.missing");
@@ -449,6 +515,7 @@ const TOUR = [
   seesTheLoad,
   seesADeadlock,
   firesRemindersAndJobs,
+  deliversAParkedEvent,
   seesANodeDieAndReturn,
   seesScriptTagsAsText,
   readsAnAppWithLongNames,

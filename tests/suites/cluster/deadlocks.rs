@@ -36,6 +36,72 @@ fn method(actor: &str, name: &str) -> String {
     format!("/v1.0/actors/{actor}/method/{name}")
 }
 
+/// The hooks run in the app of a gateway, so their owner is on another node.
+#[tokio::test(flavor = "multi_thread")]
+async fn two_deactivation_hooks_that_call_each_other_are_a_deadlock_with_or_without_context() {
+    let config = json!({ "entities": ["Marked", "Plain"], "actorIdleTimeout": "100ms" });
+    let owner = ["--deadlock-after=1s", "--role=storage"];
+    let mut cluster = Cluster::from_members(&[(&owner, json!({}))]).await;
+    let host = cluster.join_with_args(&["--role=gateway"], config).await;
+    cluster.wait_settled().await;
+    let node = cluster.node(host).http();
+
+    for actor_type in ["Marked", "Plain"] {
+        let gate = Arc::new(Gate::closed());
+        let (responses, mut received) = tokio::sync::mpsc::unbounded_channel();
+        let of_app = gate.clone();
+        cluster
+            .app(host)
+            .on(&format!("/actors/{actor_type}/"), move |call| {
+                let (gate, responses) = (of_app.clone(), responses.clone());
+                async move {
+                    if call.method == "DELETE" && gate.entered() < 2 {
+                        gate.enter().await;
+                        let other = if call.path.ends_with('a') { "b" } else { "a" };
+                        let mut bye = request(
+                            node,
+                            "POST",
+                            &method(&format!("{actor_type}/{other}"), "bye"),
+                        );
+                        if actor_type == "Marked" {
+                            bye = bye.header(
+                                "traceparent",
+                                call.header("traceparent").expect("a context"),
+                            );
+                        }
+                        let _ = responses.send(bye.send().await.text());
+                    }
+                    Reply::ok()
+                }
+            });
+
+        for id in ["a", "b"] {
+            cluster
+                .node(host)
+                .call(actor_type, id, "hello")
+                .await
+                .expect(200);
+        }
+        eventually(TIMEOUT, "both hooks run", async || {
+            (gate.entered() == 2).then_some(())
+        })
+        .await;
+        gate.open();
+
+        let first = received.recv().await.expect("a response");
+        assert!(
+            first.contains("deadlock") && first.contains(".(deactivate)"),
+            "{first}"
+        );
+        assert_eq!(received.recv().await.expect("a response"), "");
+    }
+    let log = cluster.node(0).log();
+    assert!(
+        !log.contains("seem to wait for each other: Marked"),
+        "{log}"
+    );
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn one_call_of_a_cycle_fails_and_names_it() {
     let reentrant = json!({ "entities": ["Safe"], "reentrancy": { "enabled": true } });

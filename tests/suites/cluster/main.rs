@@ -31,6 +31,7 @@ mod partition_keys;
 mod problems;
 mod reads;
 mod remote_components;
+mod reported;
 mod retries;
 mod rolling;
 mod routing;

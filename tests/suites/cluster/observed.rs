@@ -103,10 +103,9 @@ async fn deliveries_run_fail_and_count_once_as_calls_of_their_publisher() {
         &get(&shop, &format!("traces/{TRACE}")).await["steps"],
         &["/kind", "/name", "/error"],
     );
-    assert_eq!(
-        steps[0],
-        json!(["event", "zoo: orders", "the app has answered RETRY"])
-    );
+    let error = steps[0][2].as_str().expect("an error");
+    assert_eq!(steps[0], json!(["event", "zoo: orders", error]));
+    assert!(error.ends_with(": the app has answered RETRY"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -181,6 +181,50 @@ async fn a_timer_ticks_where_its_actor_lives() {
     );
 }
 
+/// No tick comes, so only the notice of the other node can end the timers.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_timer_ends_on_its_node_when_another_node_deletes_or_replaces_it() {
+    let cluster = Cluster::start(2, &[CAT]).await;
+    let path = |name| format!("{}/timers/{name}", actor("felix"));
+    let set = async |at: usize, name, period| {
+        let timer = json!({"dueTime": "1h", "period": period});
+        let request = cluster.node(at).post(&path(name)).json(&timer);
+        request.send().await.expect_empty();
+    };
+    let wait_for_periods = async |expected: &[&str]| {
+        let path = format!("/cluster/v1/activation?type={CAT}&id=felix");
+        eventually(TIMEOUT, "the old timers have ended", async || {
+            let actor = cluster.node(0).get(&path).send().await.expect(200).json();
+            let timers = actor["timers"].as_array()?.iter();
+            timers
+                .map(|timer| timer["period"].as_str())
+                .eq(expected.iter().copied().map(Some))
+                .then_some(())
+        })
+        .await;
+    };
+
+    for name in ["deleted", "kept", "replaced"] {
+        set(0, name, "1h").await;
+    }
+    cluster
+        .node(1)
+        .delete(&path("deleted"))
+        .send()
+        .await
+        .expect_empty();
+    set(1, "replaced", "2h").await;
+    wait_for_periods(&["1h", "2h"]).await;
+
+    cluster
+        .node(1)
+        .delete(&actor("felix"))
+        .send()
+        .await
+        .expect_empty();
+    wait_for_periods(&[]).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_invokes_the_apps_of_other_nodes_with_status_headers_and_bodies_both_ways() {
     let cluster = Cluster::start(3, &[CAT]).await;

@@ -4,6 +4,7 @@ mod background;
 mod bundles;
 mod caches;
 mod cluster;
+mod following;
 mod handshakes;
 mod hooks;
 mod messages;

@@ -3,11 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_tests::app::App;
+use callboard_tests::app::{App, Reply};
+use callboard_tests::events::subscribed;
+use callboard_tests::http::read_body_length;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::ports;
 use callboard_tests::wait::{Gate, TIMEOUT, busy, eventually};
 use callboard_tests::websocket;
+use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinHandle;
 
@@ -89,6 +92,66 @@ async fn a_websocket_stays_open_while_the_node_of_its_client_stops() {
     );
     drop(socket);
     assert_eq!(caller.wait_exit(TIMEOUT).await.code(), Some(0));
+}
+
+#[tokio::test]
+async fn a_node_that_stops_ends_the_streams_of_its_app_without_waiting_for_the_grace() {
+    let (sockets, events) = (websocket::echo_app().await, App::plain().await);
+    let (open, _kept) = tokio::sync::mpsc::unbounded_channel();
+    events.on("/events", move |_| {
+        let (reply, chunks) = Reply::ok()
+            .header("content-type", "text/event-stream")
+            .stream();
+        open.send(chunks).expect("the test keeps the stream open");
+        std::future::ready(reply)
+    });
+
+    let long_grace = "--dapr-graceful-shutdown-seconds=600";
+    let mut node = Setup::new("live")
+        .app(&sockets)
+        .arg(long_grace)
+        .ready()
+        .await;
+    let socket = websocket::open(node.http(), "/v1.0/invoke/live/method/x").await;
+    node.terminate();
+    let end = tokio::time::timeout(TIMEOUT, socket.expect("a websocket").read(&mut [0])).await;
+    assert_eq!(end.expect("in time").expect("no reset"), 0);
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(0));
+
+    // A blocked shutdown, too, ends the deliveries.
+    let blocked = subscribed(Setup::new("live").app(&events), "bids", json!({}))
+        .arg("--dapr-block-shutdown-duration=600s")
+        .ready()
+        .await;
+    blocked
+        .post("/v1.0/publish/pubsub/bids")
+        .json(&json!(1))
+        .send()
+        .await
+        .expect_empty();
+    events.wait_for(1, "/bids", TIMEOUT).await;
+    let stream = blocked.get("/v1.0/invoke/live/method/events").open().await;
+    blocked.terminate();
+    let end = read_body_length(stream.expect("a head").into_body());
+    assert_eq!(
+        tokio::time::timeout(TIMEOUT, end).await.expect("in time"),
+        0
+    );
+    drop(blocked);
+
+    let mut node = Setup::new("live")
+        .app(&events)
+        .arg(long_grace)
+        .ready()
+        .await;
+    let stream = node.get("/v1.0/invoke/live/method/events").open().await;
+    node.terminate();
+    let end = tokio::time::timeout(
+        TIMEOUT,
+        read_body_length(stream.expect("a head").into_body()),
+    );
+    assert_eq!(end.await.expect("in time"), 0);
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(0));
 }
 
 /// Otherwise an app could not finish its last requests if they need another instance of the same

@@ -77,11 +77,20 @@ async fn a_browser_sees_and_changes_a_cluster_under_load() {
     let ingress = ports::free();
     let first = setup("node-1", "storage", "storefront")
         .arg(format!("--ingress-port={ingress}"))
+        .arg("--ingress-route=/store=app:storefront")
         .ready()
         .await;
     let join = format!("--join={}", first.peer());
+    let one_attempt = json!({
+        "policies": { "retries": { "never": { "policy": "constant", "maxRetries": 0 } } },
+        "targets": { "components": { "pubsub": { "inbound": { "retry": "never" } } } },
+    });
+    let orders = subscribed(setup("node-2", "storage", "orders"), "parcels", json!({})).resource(
+        "retries.yaml",
+        &document("Resiliency", "retries", one_attempt),
+    );
     let (second, mut third) = tokio::join!(
-        setup("node-2", "storage", "orders").arg(&join).ready(),
+        orders.arg(&join).ready(),
         setup("node-3", "storage", "payments").arg(&join).ready()
     );
     printed(first.run_command(&["proxies", "deploy", &Kit::source("console", "shop-api")]));

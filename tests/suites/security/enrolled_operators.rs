@@ -237,7 +237,10 @@ async fn a_storage_node_lists_and_traces_the_proxies_of_an_enrolled_ingress() {
     })
     .await;
     let unknown = error_of(&storage, &["proxies", "trace", "other"]);
-    assert!(unknown.contains("serves no proxy other"), "{unknown}");
+    assert!(
+        unknown.contains("serves no proxy or route other"),
+        "{unknown}"
+    );
     // This wait is longer than that for the response to an ordinary query.
     let idle = error_of(&storage, &["proxies", "trace", "paint", "--wait=2"]);
     assert!(idle.contains("no request came"), "{idle}");

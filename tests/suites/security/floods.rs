@@ -23,7 +23,7 @@ const FLOOD: usize = 1_100;
 const ROOT_PASSWORD: &str = "Root_pwd_2026";
 
 /// Lets this process open the connections of a flood.
-fn raise_own_limit() {
+pub fn raise_own_limit() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(
         Resource::Nofile,
@@ -82,8 +82,8 @@ async fn idle_connections_take_neither_the_descriptors_of_the_store_nor_the_plac
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_callers_of_a_type_that_hangs_leave_room_for_other_types_and_for_invocations() {
-    /// More than the node has connections, to its API and to its app.
-    const CALLERS: usize = 300;
+    /// More than one type may have in progress, and more than the node has connections to its app.
+    const CALLERS: usize = 380;
     raise_own_limit();
     let (app, gate) = (
         App::hosting(&["Hangs", "Works"]).await,

@@ -13,6 +13,7 @@ mod floods;
 mod forwarding;
 mod hostile_peer;
 mod operators;
+mod overload;
 mod own_files;
 mod owners;
 mod paths;

@@ -153,6 +153,7 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
     ("PUT", "/cluster/v1/instances/mark", OPERATORS),
     ("PUT", "/cluster/v1/registry/root-password", OPERATORS),
     ("POST", "/cluster/v1/ready", OPERATORS),
+    ("POST", "/cluster/v1/problems/acknowledge", OPERATORS),
     ("POST", "/cluster/v1/drain", OPERATORS),
     ("POST", "/cluster/v1/leave", OPERATORS),
     ("POST", "/cluster/v1/remove", OPERATORS),

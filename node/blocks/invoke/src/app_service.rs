@@ -5,6 +5,8 @@
 
 use callboard_app::caller::{CALLER_APP_ID, body_origin};
 use callboard_http::body::Body;
+use callboard_http::error::ApiError;
+use callboard_http::streams::{self, StreamEntry};
 use callboard_http::{internal_headers, tunnel};
 use callboard_network::peer::{INVOKE_PATH, InvocationHandler, calling_gateway};
 use futures_util::future::BoxFuture;
@@ -87,15 +89,11 @@ impl InvocationHandler for AppService {
                 .as_ref()
                 .and_then(|caller| caller.to_str().ok())
                 .unwrap_or_default();
-            let tunnel_permit = if tunnel::is_tunnel(&request) {
-                match tunnel::admit(tunnel::TunnelEntry::Node, caller) {
-                    Ok(permit) => Some(permit),
-                    Err(error) => {
-                        return refusal_response(StatusCode::BAD_GATEWAY, &error.to_string());
-                    }
-                }
-            } else {
-                None
+            let user = invoker.stream_user(StreamEntry::Node, caller);
+            let tunnel_permit = tunnel::is_tunnel(&request).then(|| user.admit());
+            let tunnel_permit = match tunnel_permit.transpose() {
+                Ok(permit) => permit,
+                Err(refusal) => return stream_refusal(&refusal),
             };
 
             let is_proxied = request.headers().contains_key(internal_headers::PROXIED);
@@ -107,14 +105,19 @@ impl InvocationHandler for AppService {
             app.metrics.record_request_received(caller, kind);
 
             identity::remove_trust_domain(request.headers_mut());
-            let is_head = request.method() == http::Method::HEAD;
+            let verb = request.method().clone();
             match app.receive(route_access(request.headers()), request).await {
                 Ok(mut response) => {
                     app.metrics
                         .record_response_sent(caller, kind, response.status());
-                    prepare_response(&mut response, is_head);
+                    prepare_response(&mut response, verb == http::Method::HEAD);
                     if let Some(permit) = tunnel_permit {
                         response = response.map(|body| body.holding(permit));
+                    } else if streams::is_event_stream(&response) {
+                        response = match user.admit_events(&verb, response) {
+                            Ok(response) => response,
+                            Err(refusal) => return stream_refusal(&refusal),
+                        };
                     }
                     response.map(tonic::body::Body::new)
                 }
@@ -126,6 +129,15 @@ impl InvocationHandler for AppService {
             }
         })
     }
+}
+
+fn stream_refusal(refusal: &ApiError) -> Response<tonic::body::Body> {
+    let status = if refusal.is_unsent {
+        StatusCode::TOO_MANY_REQUESTS
+    } else {
+        StatusCode::BAD_GATEWAY
+    };
+    refusal_response(status, &refusal.message)
 }
 
 /// Builds the response with which this node, rather than its app, refuses a call.

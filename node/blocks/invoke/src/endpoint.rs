@@ -13,10 +13,11 @@ use callboard_app::method::{InvokedMethod, RequestedMethod};
 use callboard_base::held::BodyOrigin;
 use callboard_base::shares::client_network;
 use callboard_http::body::Body;
-use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER, text};
+use callboard_http::error::{ApiError, text};
 use callboard_http::internal_headers;
 use callboard_http::server::{RequestHandler, ResponseFuture, ServedResponse};
 use callboard_http::sites::{CrossSiteLinks, SiteRules};
+use callboard_http::streams::{self, StreamEntry};
 use callboard_registry_server::ServiceRegistry;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -63,12 +64,8 @@ impl AppEndpoint {
         // Each client network has only a share of the slots, so that one cannot take them all.
         let share = inner.client_shares.try_acquire(client_network(self.client));
         let (Some(slot), Some(share)) = (slot, share) else {
-            let full = ApiError::new(
-                ApiCode::Overloaded,
-                "too many requests in progress on this node",
-            );
-            return full
-                .retry_after(TRANSIENT_RETRY_AFTER)
+            let reason = "too many requests in progress on this node";
+            return ApiError::overloaded(inner.tasks.problems(), "app-endpoint", reason)
                 .into_response()
                 .map(ServedResponse::from);
         };
@@ -93,10 +90,8 @@ impl AppEndpoint {
             .call_app(request)
             .await
             .unwrap_or_else(ApiError::into_response);
-        response.map(|body| ServedResponse {
-            body,
-            slot: Some(slot),
-        })
+        let slot = (!streams::is_event_stream(&response)).then_some(slot);
+        response.map(|body| ServedResponse { body, slot })
     }
 }
 
@@ -139,6 +134,11 @@ impl AppEndpoint {
         internal_headers::prepare_for_http_caller(response.headers_mut());
         headers::filter_response_for(&http_method, response.headers_mut());
         *response.version_mut() = http::Version::HTTP_11;
+        if streams::is_event_stream(&response) {
+            let client = client_network(self.client).to_string();
+            let user = self.invoker.stream_user(StreamEntry::Public, &client);
+            return user.admit_events(&http_method, response);
+        }
         Ok(response)
     }
 }

@@ -232,7 +232,10 @@ impl ExternalClient {
                 .headers_mut()
                 .insert(PROXY_AUTHORIZATION, credentials);
         }
-        let (head, exchange) = pool.send(request, ALWAYS_OPEN).await?.into_parts();
+        let (head, mut exchange) = pool.send(request, ALWAYS_OPEN).await?.into_parts();
+        if callboard_http::streams::announces_events(&head.headers) {
+            exchange.leave_pool();
+        }
         let body = response::stream_body(AppResponse::Http1(exchange)).await;
         Ok(Response::from_parts(head, body))
     }

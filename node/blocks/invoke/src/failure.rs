@@ -6,7 +6,7 @@ use callboard_base::held::BodyMemoryFull;
 use callboard_http::body;
 use callboard_http::body::Body;
 use callboard_http::client::http1::SendError;
-use callboard_http::error::{ApiCode, ApiError};
+use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER};
 use callboard_policy::resiliency::retry::FailureKind;
 use callboard_resources::executor::{AttemptOutcome, CallFailure};
 use callboard_types::ErrorClass;
@@ -37,6 +37,9 @@ pub(super) enum InClusterError {
     /// An app that speaks gRPC gets the body in one message, for which the node has no memory.
     #[error(transparent)]
     NoMemory(BodyMemoryFull),
+    /// The app's node is at one of its limits. The text is that node's.
+    #[error("{0}")]
+    Overloaded(String),
     /// The call to the app has failed at the app's node. The text is that node's.
     #[error("{0}")]
     Refused(String),
@@ -69,6 +72,7 @@ pub(super) fn check_refusal(
             Err(match response.status() {
                 StatusCode::FORBIDDEN => InClusterError::Denied(reason),
                 StatusCode::SERVICE_UNAVAILABLE => InClusterError::NoMemory(BodyMemoryFull),
+                StatusCode::TOO_MANY_REQUESTS => InClusterError::Overloaded(reason),
                 StatusCode::MISDIRECTED_REQUEST => InClusterError::Away(reason),
                 _ => InClusterError::Refused(reason),
             })
@@ -84,6 +88,9 @@ impl InClusterError {
             // The caller's node adds the prefix of this message again.
             InClusterError::Denied(reason) => return (StatusCode::FORBIDDEN, reason.clone()),
             InClusterError::NoMemory(_) => StatusCode::SERVICE_UNAVAILABLE,
+            InClusterError::Overloaded(_) | InClusterError::App(AppError::Overloaded) => {
+                StatusCode::TOO_MANY_REQUESTS
+            }
             InClusterError::NoApp | InClusterError::Draining => StatusCode::MISDIRECTED_REQUEST,
             InClusterError::App(error) if error.class() == ErrorClass::Busy => {
                 StatusCode::MISDIRECTED_REQUEST
@@ -106,6 +113,7 @@ impl InClusterError {
             | InClusterError::Draining
             | InClusterError::Service(_)
             | InClusterError::NoMemory(_)
+            | InClusterError::Overloaded(_)
             | InClusterError::Away(_)
             | InClusterError::Denied(_) => true,
             InClusterError::App(error) => error.class() == ErrorClass::Busy,
@@ -129,6 +137,12 @@ impl InvokeRequest<'_> {
         let (error, outcome) = match error {
             InClusterError::NoMemory(full) => (
                 ApiError::no_memory(*full),
+                AttemptOutcome::Failed(FailureKind::NoResponse),
+            ),
+            InClusterError::Overloaded(_) | InClusterError::App(AppError::Overloaded) => (
+                ApiError::new(ApiCode::Overloaded, error.to_string())
+                    .retry_after(TRANSIENT_RETRY_AFTER)
+                    .unsent(true),
                 AttemptOutcome::Failed(FailureKind::NoResponse),
             ),
             InClusterError::Denied(_) => (

@@ -16,9 +16,11 @@ use callboard_base::tasks::Tasks;
 use callboard_config::Config;
 use callboard_http::body::{Body, Error as BodyError};
 use callboard_http::client::http1::SendError;
-use callboard_http::error::{ApiCode, ApiError, text};
+use callboard_http::error::{ApiError, text};
+use callboard_http::error_text;
 use callboard_http::server::OpenCounter;
-use callboard_http::tunnel::{ClientTunnel, TunnelEntry};
+use callboard_http::streams::{self, StreamEntry, StreamUser};
+use callboard_http::tunnel::ClientTunnel;
 use callboard_http::{internal_headers, tunnel};
 use callboard_policy::resiliency::DEFAULT_LOOKUP_RETRY;
 use callboard_policy::resiliency::retry::RetryPolicy;
@@ -41,7 +43,7 @@ use super::request::{CallOrigin, InvokeRequest, StartTimeout, callee_uri};
 use super::resolver::{AppResolver, CalleeLocation};
 use super::search::CalleeSearch;
 use super::services::{CalledInstance, ServiceDirectory};
-use super::target::{self, RequestedTarget};
+use super::target::{self, MAX_TARGET_BYTES, RequestedTarget, TARGET_TOO_LONG};
 use super::{headers, identity};
 use crate::metrics::{CallKind, InvocationMetrics};
 
@@ -75,7 +77,7 @@ pub(crate) struct ServiceInvokerInner {
     /// Divides the limit of `client_calls` among the clients.
     pub client_shares: Arc<FairShares>,
     calls: Arc<CallShares>,
-    tasks: Tasks,
+    pub(crate) tasks: Tasks,
 }
 
 impl ServiceInvoker {
@@ -106,7 +108,7 @@ impl ServiceInvoker {
             max_message: config.http.max_body,
             client_calls: OpenCounter::new(config.limits.requests),
             client_shares: FairShares::new(config.limits.requests),
-            calls: Arc::new(CallShares::new(config.limits.requests)),
+            calls: Arc::new(CallShares::new(config.limits.requests, tasks.problems())),
             tasks: tasks.clone(),
         };
         Self {
@@ -186,19 +188,18 @@ impl ServiceInvoker {
                     Err(overloaded) => return overloaded.into_response(),
                 };
 
+                let user = self.stream_user(StreamEntry::Api, &target);
                 let websocket = if tunnel::is_requested(&request) {
                     let upgrade = hyper::upgrade::on(&mut request);
-                    match ClientTunnel::begin(&mut request, TunnelEntry::Api, &target) {
+                    match ClientTunnel::begin(&mut request, user) {
                         Ok(websocket) => Some((websocket, upgrade)),
-                        Err(error) => {
-                            return ApiError::new(ApiCode::Overloaded, error.to_string())
-                                .into_response();
-                        }
+                        Err(refusal) => return refusal.into_response(),
                     }
                 } else {
                     None
                 };
 
+                let verb = request.method().clone();
                 match self
                     .invoke(&target, RequestedMethod::Path(&method), request)
                     .await
@@ -209,12 +210,23 @@ impl ServiceInvoker {
                             Some((websocket, upgrade)) => {
                                 websocket.join(upgrade, response, &self.inner.tasks)
                             }
+                            None if streams::is_event_stream(&response) => user
+                                .admit_events(&verb, response)
+                                .unwrap_or_else(ApiError::into_response),
                             None => response.map(|body| body.holding(permit)),
                         }
                     }
                     Err(error) => error.into_response(),
                 }
             }
+        }
+    }
+
+    pub(super) fn stream_user<'a>(&'a self, entry: StreamEntry, name: &'a str) -> StreamUser<'a> {
+        StreamUser {
+            entry,
+            name,
+            problems: self.inner.tasks.problems(),
         }
     }
 
@@ -235,6 +247,9 @@ impl ServiceInvoker {
         let invoke_error = |reason: &dyn std::fmt::Display| ApiError::invoke(target, reason);
         let method =
             InvokedMethod::parse(method).map_err(|reason| invalid_method(target, &reason))?;
+        if target.len() > MAX_TARGET_BYTES {
+            return Err(ApiError::bad_request(TARGET_TOO_LONG));
+        }
         if request.method() == Method::CONNECT {
             return Err(invoke_error(&"the method CONNECT cannot be invoked"));
         }
@@ -271,7 +286,7 @@ impl ServiceInvoker {
                 .resources
                 .current_with(ResourcePart::Resiliency)
         };
-        let result = match resiliency {
+        let mut result = match resiliency {
             None => self
                 .send(&call, Some(&DEFAULT_LOOKUP_RETRY), request)
                 .await
@@ -282,13 +297,15 @@ impl ServiceInvoker {
         // The error message contains the target, so only the code is recorded if the target may
         // hold a secret.
         let has_secret = redact_target(target) != target;
-        watch.end(response_status(&result).map_err(|error| {
+        let error_text = error_text::peek(result.as_mut().ok().filter(|_| !has_secret)).await;
+        let outcome = response_status(&result).map_err(|error| {
             if has_secret {
                 error.code.as_str()
             } else {
                 &*error.message
             }
-        }));
+        });
+        watch.end_with_body(outcome, &error_text);
 
         let mut response = result?;
         headers::filter_response_for(&http_method, response.headers_mut());

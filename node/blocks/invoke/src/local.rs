@@ -10,6 +10,7 @@ use callboard_app::caller::CALLER_APP_ID;
 use callboard_app::{AppChannel, Error as AppError, RouteAccess};
 use callboard_config::Config;
 use callboard_http::body::{Body, Error as BodyError};
+use callboard_http::error_text;
 use callboard_http::grpc::headers::add_binary_trace;
 use callboard_http::internal_headers;
 use callboard_policy::access::{CalledOperation, CallerIdentity, DEFAULT_TRUST_DOMAIN};
@@ -261,12 +262,13 @@ impl LocalApp {
                 .stats()
                 .app_invocation(app_id, request.uri().path(), request.headers());
 
-        let response = run_pipeline(run, request, Body::full, |request| {
+        let mut response = run_pipeline(run, request, Body::full, |request| {
             self.channel.forward_with(access, request)
         })
         .await;
         span.set_outcome(&response);
-        watch.end(response_status(&response));
+        let error_text = error_text::peek(response.as_mut().ok()).await;
+        watch.end_with_body(response_status(&response), &error_text);
 
         match response {
             Err(AppError::Forbidden) => Err(refusal(original_uri.path())),

@@ -55,6 +55,13 @@ impl ServiceInvoker {
                        dapr-app-id not found";
                 GrpcStatus::new(Code::Unknown, reason)
             })?;
+        if target.len() > crate::target::MAX_TARGET_BYTES {
+            return Err(GrpcStatus::new(
+                Code::InvalidArgument,
+                crate::target::TARGET_TOO_LONG,
+            ));
+        }
+
         headers.remove(HOST);
         internal_headers::strip(headers);
 
@@ -168,6 +175,7 @@ fn to_proxy_failure(target: &str, error: InClusterError) -> ProxyFailure {
         InClusterError::NoApp
         | InClusterError::Draining
         | InClusterError::NoMemory(_)
+        | InClusterError::Overloaded(_)
         | InClusterError::Refused(_)
         | InClusterError::Away(_)
         | InClusterError::Service(_)
@@ -175,6 +183,7 @@ fn to_proxy_failure(target: &str, error: InClusterError) -> ProxyFailure {
             AppError::NotInitialized
             | AppError::Unhealthy
             | AppError::NotSent(_)
+            | AppError::Overloaded
             | AppError::Forbidden,
         )
         | InClusterError::Node(

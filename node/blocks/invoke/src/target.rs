@@ -17,6 +17,10 @@ use http::header::{AUTHORIZATION, HeaderName};
 /// Names the target. The whole path of the request is then the method.
 pub const APP_ID: HeaderName = HeaderName::from_static("dapr-app-id");
 
+/// The longest name of a target. Caches and circuit breakers keep the names that callers have used.
+pub(crate) const MAX_TARGET_BYTES: usize = 4_096;
+pub(crate) const TARGET_TOO_LONG: &str = "the id of the called app has more than 4096 bytes";
+
 /// What a request calls.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestedTarget {

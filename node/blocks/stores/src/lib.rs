@@ -12,6 +12,7 @@
 //!   configuration  items that apps read and watch, on top of `state`
 //!     admin          the cluster API for items and their history
 //!     inventory      the query for the configuration stores of all nodes
+//!   item_history   writes the items of a configuration store, and keeps their earlier values
 //!   bucket         maps a store to its buckets
 //!   store_call     tags the span of a gRPC call with its store
 //!   metrics        counts and times operations, by component
@@ -42,6 +43,7 @@
 
 mod bucket;
 pub mod configuration;
+mod item_history;
 pub mod locks;
 mod metrics;
 pub mod problems;

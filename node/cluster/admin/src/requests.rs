@@ -37,6 +37,16 @@ requests! {
     /// Reads a summary of the cluster, with its problems.
     pub struct GetStatus {}
 
+    /// Takes past events off the list of problems. They return if they happen again. A condition
+    /// cannot be acknowledged: it ends with its cause. If nothing matches, the response is 404.
+    #[derive(Default)]
+    pub struct AcknowledgeProblems {
+        /// The kind, such as `turns-cut`.
+        pub kind: String,
+        /// Selects only this subject.
+        pub subject: Option<String>,
+    }
+
     /// Lists all registered nodes.
     #[derive(Default)]
     pub struct ListNodes {
@@ -205,7 +215,8 @@ requests! {
         pub after: Option<String>,
     }
 
-    /// Deletes the state and the reminders of an actor.
+    /// Deletes the state and the reminders of an actor. If it has none and its type is unknown, the
+    /// response is 404.
     #[derive(Default)]
     pub struct DeleteActor {
         /// The namespace. Defaults to one that has the name, preferring the node's own.
@@ -407,7 +418,7 @@ requests! {
     /// Reads the steps of a trace.
     #[derive(Default)]
     pub struct GetTrace {
-        /// The id of the trace: 32 hexadecimal digits.
+        /// The id of the trace: 32 hexadecimal digits, or a whole `traceparent`.
         pub trace: String,
     }
 }
@@ -511,7 +522,7 @@ requests! {
         /// Selects only those that are parked.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub parked: bool,
-        /// Repeats the dropped firings.
+        /// Repeats the dropped firings. Those that succeed leave their list.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub dropped: bool,
         /// Selects only the dropped firing with this number.
@@ -577,6 +588,8 @@ requests! {
         /// Whether to list the delayed events instead.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub delayed: bool,
+        /// Selects only the events that this consumer group has failed, and will try again.
+        pub retrying: Option<String>,
         /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
@@ -752,6 +765,11 @@ requests! {
         pub store: Option<String>,
         /// The key of the value.
         pub key: String,
+        /// The expected revision. The response is 409 if the item has a different one.
+        pub revision: Option<u64>,
+        /// Whether an existing item is kept. The response is then 409.
+        #[serde(default, rename = "ifAbsent", skip_serializing_if = "std::ops::Not::not")]
+        pub if_absent: bool,
     }
 
     /// Deletes an item.
@@ -809,6 +827,8 @@ requests! {
         /// that the value has, or else to the extension of its key. JSON and YAML must be valid.
         #[serde(rename = "type")]
         pub value_type: Option<String>,
+        /// The expected revision. The response is 409 if the value has a different one.
+        pub revision: Option<u64>,
         /// Whether an existing value is kept. The response is then 409.
         #[serde(default, rename = "ifAbsent", skip_serializing_if = "std::ops::Not::not")]
         pub if_absent: bool,
@@ -971,7 +991,7 @@ requests! {
     /// none comes, the response is 404.
     #[derive(Default)]
     pub struct TraceProxy {
-        /// The name of the proxy.
+        /// The name of the proxy, or the path of the route.
         pub name: String,
         /// How many seconds the node waits for a request. Default: 30. More than 300 count as 300.
         pub wait: Option<u64>,

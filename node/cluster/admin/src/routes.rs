@@ -88,6 +88,7 @@ macro_rules! routes {
 routes! {
     "cluster" {
         GetStatus: GET "status", Read, NoBody => Json<StatusAnswer>;
+        AcknowledgeProblems: POST "problems/acknowledge", Change, NoBody => NoBody, refuses_empty = true;
         ListNodes: GET "nodes", Read, NoBody => Json<NodesAnswer>;
         ListPartitions: GET "partitions", Read, NoBody => Json<PartitionsAnswer>;
         SplitPartitions: PUT "partitions", Change, NoBody => NoBody;

@@ -35,7 +35,7 @@ pub struct CallFigures {
     pub p99_ms: f64,
 }
 
-/// The calls of the cluster. Each list but `history` covers the last `seconds`, and begins with the
+/// The calls of the cluster. Each list but `history` covers the same period, and begins with the
 /// most calls.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -43,6 +43,10 @@ pub struct CallFigures {
 pub struct ClusterStats {
     /// The requested period.
     pub seconds: u64,
+    /// The period that the figures cover. Nodes count in slots of ten seconds, so it may be up to
+    /// that much longer. It is shorter if the nodes have just started.
+    #[serde(default)]
+    pub covered_seconds: u64,
     /// All calls together.
     pub total: CallFigures,
     /// The last five minutes in 30 points, the oldest first. Points without calls are there, too.
@@ -253,6 +257,9 @@ pub struct Waterfall {
     pub took_ms: f64,
     /// The steps in drawing order: each is followed by those that it caused.
     pub steps: Vec<WaterfallStep>,
+    /// Whether a step has failed. Guessed calls and their steps do not count.
+    #[serde(default)]
+    pub failed: bool,
     /// Whether the trace had more steps than the nodes keep.
     pub truncated: bool,
     /// The nodes that did not respond.
@@ -265,7 +272,7 @@ pub struct Waterfall {
 #[serde(rename_all = "camelCase")]
 pub struct WaterfallStep {
     /// `call`, `mailbox` (the wait for the turn), `turn` (in the app), `write` (of state), `invoke`
-    /// (an invocation at its caller), `app` (an invocation in the app that was called), or a
+    /// (an invocation at its caller, or a request to the ingress), `app` (an invocation in the app that was called), or a
     /// delivery: `event`, `binding` or `job`.
     pub kind: String,
     /// The name, as in [`NotableCall::name`]. For a write, the actor.

@@ -133,8 +133,12 @@ pub struct EventLine {
     pub expires_at: Option<String>,
     /// When the event was parked, or `None` if it is not parked.
     pub parked_at: Option<String>,
-    /// The number of failed attempts, for a parked event or a dead letter.
+    /// The number of failed attempts, for a parked event, a dead letter, or in a list of the events
+    /// that are retried.
     pub attempts: u32,
+    /// When the next attempt is due, in a list of the events that are retried.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_at: Option<String>,
     /// The reason for the last failure, for a parked event or a dead letter.
     pub reason: String,
     /// The origin of the event, if it is a dead letter.

@@ -8,9 +8,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::problems::NodeProblems;
 use callboard_config::Config;
 use callboard_handler::{RequestClass, RequestPool};
-use callboard_http::error::{ApiCode, ApiError};
+use callboard_http::error::{ApiCode, ApiError, report_overload};
 use callboard_http::server::{OpenCounter, OpenGuard};
 use callboard_machine::meta::OperatorSecret;
 use callboard_resources::api::ApiProtocol;
@@ -42,6 +43,7 @@ pub struct RequestAdmission {
     workers: Arc<OpenCounter>,
     work_waits: Arc<OpenCounter>,
     pub(crate) resources: Arc<LiveResources>,
+    problems: NodeProblems,
 }
 
 impl RequestAdmission {
@@ -50,6 +52,7 @@ impl RequestAdmission {
         metrics: Arc<Metrics>,
         resources: Arc<LiveResources>,
         operator_secret: watch::Receiver<Option<OperatorSecret>>,
+        problems: NodeProblems,
     ) -> Self {
         let counters = [(); 6].map(|()| OpenCounter::new(config.limits.requests));
         let [
@@ -90,6 +93,7 @@ impl RequestAdmission {
             workers,
             work_waits,
             resources,
+            problems,
         }
     }
 
@@ -107,7 +111,11 @@ impl RequestAdmission {
     /// Counts a request against its limit until the returned value is dropped. Returns `None` if
     /// the limit is reached.
     pub(crate) fn admit(&self, class: &RequestClass) -> Option<OpenGuard> {
-        self.counter(class.pool).try_acquire()
+        let slot = self.counter(class.pool).try_acquire();
+        if slot.is_none() {
+            report_overload(&self.problems, "requests", &overloaded().message);
+        }
+        slot
     }
 
     fn counter(&self, pool: RequestPool) -> &Arc<OpenCounter> {
@@ -214,6 +222,7 @@ mod tests {
             Metrics::new("own", &MetricsSpec::default()),
             Arc::default(),
             watch::channel(None).1,
+            NodeProblems::default(),
         );
         let admit = |path: String| admission.admit(CalledMethod::from_path(&path).class());
         let dapr = |name: &str| admit(format!("/dapr.proto.runtime.v1.Dapr/{name}"));

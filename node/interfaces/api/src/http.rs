@@ -83,8 +83,13 @@ impl HttpApi {
         metrics: Arc<Metrics>,
     ) -> Self {
         let operators = node.cluster.operator_tokens.watch();
-        let admission =
-            RequestAdmission::new(&node.config, metrics, node.resources.clone(), operators);
+        let admission = RequestAdmission::new(
+            &node.config,
+            metrics,
+            node.resources.clone(),
+            operators,
+            node.tasks().problems().clone(),
+        );
         let mut middleware = ApiMiddleware::new(&node.config, sites, admission);
         middleware.console_port = node.ports.console;
 

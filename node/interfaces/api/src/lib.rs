@@ -54,6 +54,7 @@ mod metrics;
 pub mod node_metrics;
 mod operations;
 mod operator_queries;
+pub mod past_events;
 mod rights;
 pub mod startup_responder;
 pub mod statistics;

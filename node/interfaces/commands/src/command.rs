@@ -16,7 +16,7 @@ use crate::services::RegistryListArgs;
 use crate::{
     backup, backups, calls, cluster, console, enrolment, growth, import, invoke, local, names,
     operate, proxies, publish, recover, restore, schedules, services, settings, token, top, topics,
-    upgrade, workflows,
+    traces, upgrade, workflows,
 };
 
 /// A command that talks to a running node, or reads the list of this machine's nodes.
@@ -43,6 +43,8 @@ pub enum ClientCommand {
     Top(top::TopArgs),
     /// List the turns that run, the calls that wait for them, and deadlocks
     Calls(calls::CallsArgs),
+    /// List slow and failed calls, or show the steps of one trace
+    Traces(traces::TracesArgs),
     /// List actors that have state or reminders, without activating them
     Actors(cluster::ActorsArgs),
     /// List reminders, and dropped firings; fire or delete them
@@ -74,6 +76,8 @@ pub enum ClientCommand {
     },
     /// Show the state of the cluster, and how many nodes may fail
     Status(operate::StatusArgs),
+    /// Take a problem that is over off the status
+    Acknowledge(operate::AcknowledgeArgs),
     /// List the nodes of the cluster
     Nodes(ReportArgs),
     /// List the partitions of the cluster: owners, replicas, moves; or split them
@@ -174,6 +178,8 @@ impl ClientCommand {
             Self::Console(args) => console::run(context, args, out).await,
             Self::Top(args) => top::run(context, args, out).await,
             Self::Calls(args) => calls::run(context, args, out).await,
+            Self::Traces(args) => traces::run(context, args, out).await,
+            Self::Acknowledge(args) => operate::acknowledge(context, args, out).await,
             Self::Reminders(args) => schedules::reminders(context, *args, out).await,
             Self::Jobs(args) => schedules::jobs(context, *args, out).await,
             Self::Topics(args) => topics::run(context, *args, out).await,

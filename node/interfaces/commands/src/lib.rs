@@ -57,6 +57,7 @@ mod tls;
 mod token;
 mod top;
 mod topics;
+mod traces;
 mod upgrade;
 mod workflows;
 

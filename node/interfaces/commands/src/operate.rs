@@ -13,13 +13,15 @@ use callboard_admin::cluster::{
     NodeTally, StatusAnswer,
 };
 use callboard_admin::parameters::WaitSeconds;
-use callboard_admin::requests::{DrainNode, GetStatus, LeaveCluster, ListNodes, ListPartitions};
+use callboard_admin::requests::{
+    AcknowledgeProblems, DrainNode, GetStatus, LeaveCluster, ListNodes, ListPartitions,
+};
 use callboard_util::human;
 use clap::Args;
 use http::StatusCode;
 
 use crate::backup;
-use crate::context::{ClientContext, CommandScope, OutputForm, ReportArgs};
+use crate::context::{ClientContext, CommandScope, NodeSelector, OutputForm, ReportArgs};
 use crate::laptop_status::{self, verdict};
 use crate::operator_client::{ClusterApiError, OperatorClient};
 use crate::table::{self, optional, print_json};
@@ -41,6 +43,36 @@ pub struct StatusArgs {
     timeout: u32,
     #[command(flatten)]
     report: ReportArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct AcknowledgeArgs {
+    /// The kind of the problem, as `status` prints it, such as turns-cut
+    kind: String,
+    /// Only this subject, as in `status --json`
+    #[arg(long)]
+    subject: Option<String>,
+    #[command(flatten)]
+    node: NodeSelector,
+}
+
+/// Takes past events off the list of problems.
+pub async fn acknowledge(
+    context: ClientContext<'_>,
+    AcknowledgeArgs {
+        kind,
+        subject,
+        node,
+    }: AcknowledgeArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let request = AcknowledgeProblems { kind, subject };
+    context.with_node(node).request(request).await?;
+    writeln!(
+        out,
+        "Acknowledged. The problem returns if it happens again."
+    )?;
+    Ok(0)
 }
 
 /// Prints the status of the cluster, in a short form if it has a single storage node.
@@ -333,6 +365,13 @@ pub fn print_problems(problems: &[ListedProblem], out: &mut impl Write) -> anyho
         writeln!(out, "\nProblem: {}.", table::printable(what))?;
         writeln!(out, "  Since: {since}{count} ({kind}, {severity})")?;
         writeln!(out, "  To do: {}.", table::printable(advice))?;
+        if problem.count > 0 {
+            writeln!(
+                out,
+                "  Then:  callboard acknowledge {}",
+                table::printable(kind)
+            )?;
+        }
     }
     Ok(())
 }

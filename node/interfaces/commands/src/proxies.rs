@@ -64,9 +64,10 @@ pub enum ProxyCommand {
         #[arg(long, value_name = "FILE", value_parser = PathBuf::from_str)]
         environment: Option<PathBuf>,
     },
-    /// Show the steps of the next request that a node or an enrolled ingress gets for a proxy
+    /// Show the steps of the next request that a node or an enrolled ingress gets for a proxy or
+    /// a route
     Trace {
-        /// Name of the proxy
+        /// Name of the proxy, or path of the route
         name: String,
         /// How long to wait for a request
         #[arg(long, value_name = "SECONDS", default_value_t = 30)]
@@ -243,13 +244,22 @@ async fn list(
             revision,
             proxy.environment,
             proxy.paths.join(" "),
+            proxy.target.unwrap_or_default(),
             state,
         ]
     };
     let rows: Vec<_> = response.proxies.into_iter().map(row).collect();
     table::print(
         out,
-        &["NAME", "KIND", "REVISION", "ENVIRONMENT", "PATHS", "STATE"],
+        &[
+            "NAME",
+            "KIND",
+            "REVISION",
+            "ENVIRONMENT",
+            "PATHS",
+            "TARGET",
+            "STATE",
+        ],
         &rows,
     )?;
     Ok(0)

@@ -142,7 +142,7 @@ impl SettingPlace {
                 key,
                 labels,
                 value_type,
-                if_absent: false,
+                ..Default::default()
             };
             context.send(request, value).await
         } else {
@@ -150,6 +150,7 @@ impl SettingPlace {
                 namespace,
                 store,
                 key,
+                ..Default::default()
             };
             context.send(request, value).await
         }

@@ -235,7 +235,7 @@ impl TopFrame {
                 nodes_tally(&self.nodes),
                 calls::summary_line(&self.calls)
             ),
-            format!("Last {} s: {figures}.", self.stats.seconds),
+            format!("Last {} s: {figures}.", self.stats.covered_seconds),
         ];
         lines.extend(self.calls.cycles.iter().take(limit).map(calls::cycle_line));
         lines.extend(calls::unresponsive_line(&self.stats.silent, &self.nodes));

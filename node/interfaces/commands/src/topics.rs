@@ -53,6 +53,9 @@ enum TopicAction {
         /// List the events that wait for their due time
         #[arg(long, conflicts_with = "parked")]
         delayed: bool,
+        /// List the events that this consumer group has failed, and will try again
+        #[arg(long, value_name = "GROUP", conflicts_with_all = ["parked", "delayed"])]
+        retrying: Option<String>,
         /// At most this many
         #[arg(
             long,
@@ -201,14 +204,16 @@ pub async fn run(
             topic,
             parked,
             delayed,
+            retrying,
             limit,
             after,
             report,
         }) => {
             let context = context.with_node(report.node);
             let limit = PageLimit(limit.into());
-            let columns = event_columns(parked.is_some(), delayed);
-            let page = fetch_events(&context, topic, parked, delayed, limit, after).await?;
+            let columns = event_columns(parked.is_some(), delayed, retrying.is_some());
+            let page =
+                fetch_events(&context, topic, parked, delayed, retrying, limit, after).await?;
             print_events(out, &page, columns, report.form)?;
         }
         Some(TopicAction::Show {
@@ -268,6 +273,7 @@ async fn fetch_events(
     choice: TopicChoice,
     parked_group: Option<String>,
     delayed: bool,
+    retrying: Option<String>,
     limit: PageLimit,
     after: Option<String>,
 ) -> anyhow::Result<EventPage> {
@@ -297,6 +303,7 @@ async fn fetch_events(
                     pubsub,
                     topic,
                     delayed,
+                    retrying,
                     limit,
                     after,
                 })

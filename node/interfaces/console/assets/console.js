@@ -98,6 +98,11 @@ function morph(old, fresh) {
     if (!isSelected(old)) old.nodeValue = fresh.nodeValue;
     return;
   }
+  // The user was told of a conflict, so the form now refers to the value that the page shows.
+  if (old.hasAttribute("data-outdated") && old.matches("form")) {
+    old.removeAttribute("data-outdated");
+    old.setAttribute("action", fresh.getAttribute("action"));
+  }
   if (old.hasAttribute("data-keep") || old.matches(FORM_IN_USE)) return;
   for (const name of old.getAttributeNames()) {
     if (name !== "open" && !fresh.hasAttribute(name)) old.removeAttribute(name);
@@ -180,16 +185,28 @@ async function submit(form) {
   try {
     const text = await (await post(address, fields)).text();
     outcome = find(".outcome", parse(text)) ?? failure(text);
+    // The user sees a result, so the next submission is no repeat. Without a result, it would be one.
+    form.elements.submission.value = Math.random();
   } catch {
     outcome = failure("The node has not answered. It may have done this all the same.");
   }
   form.removeAttribute("aria-busy");
+  if (outcome.hasAttribute("data-outdated")) markOutdated(form);
   output ? output.replaceChildren(outcome) : toast(outcome);
   if (!output && outcome.dataset.ok === "true") {
     closeEditor(form);
     find(":focus", form)?.blur();
   }
   if (find("main[data-live]")) await refresh();
+}
+
+// The next refresh gives the form the current condition. If the value is gone, the form keeps none.
+function markOutdated(form) {
+  const address = new URL(form.getAttribute("action"), location.href);
+  for (const condition of ["etag", "revision"]) address.searchParams.delete(condition);
+  form.setAttribute("action", address.pathname + address.search);
+  form.setAttribute("data-outdated", "");
+  form.setAttribute("data-dirty", "");
 }
 
 function closeEditor(form) {
@@ -305,6 +322,10 @@ document.addEventListener("click", (event) => {
   if (!link) return;
   event.preventDefault();
   download(link);
+});
+// The second click of a double click submits nothing, even if the first is done and another row has moved there.
+document.addEventListener("click", (event) => {
+  if (event.detail > 1 && event.target.closest("form[method=post] button")) event.preventDefault();
 });
 document.addEventListener("input", (event) => event.target.form?.setAttribute("data-dirty", ""));
 // An editor that is closed forgets its text. This event does not bubble.

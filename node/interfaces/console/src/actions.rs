@@ -5,17 +5,18 @@
 //! becomes its body. An unknown or empty parameter is refused here, because a missing one may mean
 //! "all".
 
+use crate::submissions::RecentSubmissions;
 use askama::Template;
 use callboard_admin::body::RawJson;
 use callboard_admin::client::AdminClient;
 use callboard_admin::data::{MethodAnswer, ScheduleChanges};
 use callboard_admin::parameters::{InvalidParameter, from_fields};
 use callboard_admin::requests::{
-    CallActor, ChangeWorkflows, DeleteActor, DeleteActorValue, DeleteKieValue, DeleteReminders,
-    DeleteSetting, DiscardParked, DrainNode, FireReminders, ListSettingStores, MarkInstance,
-    PurgeTopic, PurgeWorkflow, RaiseWorkflowEvent, RedeliverParked, RemoveConsumerGroup,
-    RerunWorkflow, ResumeWorkflow, SendBackLetters, SetActorValue, SetKieValue, SetSetting,
-    SuspendWorkflow, TerminateWorkflow, TraceProxy,
+    AcknowledgeProblems, CallActor, ChangeWorkflows, DeleteActor, DeleteActorValue, DeleteKieValue,
+    DeleteReminders, DeleteSetting, DiscardParked, DrainNode, FireReminders, ListSettingStores,
+    MarkInstance, PurgeTopic, PurgeWorkflow, RaiseWorkflowEvent, RedeliverParked,
+    RemoveConsumerGroup, RerunWorkflow, ResumeWorkflow, SendBackLetters, SetActorValue,
+    SetKieValue, SetSetting, SuspendWorkflow, TerminateWorkflow, TraceProxy,
 };
 use callboard_admin::topics::TopicChange;
 use callboard_admin::workflows::ChangedWorkflows;
@@ -28,6 +29,9 @@ use crate::view::{ConsolePage, Markup, Tone, code, inline, markup, notice, plain
 use crate::visit::{ApiResult, PageVisit};
 use crate::words;
 
+/// How the cluster API says that a value no longer has the ETag or revision of the request. Its
+/// status, 409, has other causes, too.
+const OUTDATED: &str = "has changed since it was read";
 /// The maximum number of pages that a bulk action on reminders or workflows processes.
 const MAX_PAGES: usize = 200;
 /// The maximum number of failures, and of skipped items, that an action lists.
@@ -39,21 +43,46 @@ const MAX_LISTED: usize = 5;
 #[template(path = "outcome.html")]
 struct ActionOutcome {
     is_ok: bool,
+    /// Whether the form was refused because the value that it edits has changed.
+    is_outdated: bool,
     body: Markup,
 }
 
 impl ActionOutcome {
-    fn success(title: &str, body: Markup) -> Self {
+    fn new(is_ok: bool, body: Markup) -> Self {
         Self {
-            is_ok: true,
-            body: notice(Tone::Good, title, body),
+            is_ok,
+            is_outdated: false,
+            body,
         }
     }
 
+    fn success(title: &str, body: Markup) -> Self {
+        Self::new(true, notice(Tone::Good, title, body))
+    }
+
     fn failure(title: &str, body: Markup) -> Self {
+        Self::new(false, notice(Tone::Bad, title, body))
+    }
+
+    fn repeated() -> Self {
+        let advice = plain("Load the page again to do it once more.");
+        Self::new(
+            false,
+            notice(
+                Tone::Warn,
+                "This was sent before, so nothing was done.",
+                advice,
+            ),
+        )
+    }
+
+    fn outdated() -> Self {
+        let advice = "The page shows the new value, and your text is kept. Save again to replace \
+                      the value.";
         Self {
-            is_ok: false,
-            body: notice(Tone::Bad, title, body),
+            is_outdated: true,
+            ..Self::failure("The value has changed meanwhile.", plain(advice))
         }
     }
 }
@@ -61,7 +90,11 @@ impl ActionOutcome {
 /// Runs the action that the path names, and returns the result page with its HTTP status.
 ///
 /// The status is 200 even if the page reports a failure, unless the user lacks permission.
-pub async fn run(visit: &PageVisit, mut form: FormValues) -> (StatusCode, ConsolePage) {
+pub async fn run(
+    visit: &PageVisit,
+    mut form: FormValues,
+    submissions: &RecentSubmissions,
+) -> (StatusCode, ConsolePage) {
     let action = visit.path.strip_prefix("/do/").unwrap_or_default();
     // A query parameter overrides the form field of the same name, unless it is empty.
     for (name, value) in &visit.query.0 {
@@ -70,8 +103,21 @@ pub async fn run(visit: &PageVisit, mut form: FormValues) -> (StatusCode, Consol
         }
     }
 
-    let (status, outcome) = match perform(visit, action, form).await {
+    let is_edit = form.0.contains_key("body")
+        && ["etag", "revision"]
+            .iter()
+            .any(|name| form.0.contains_key(*name));
+    let result = if submissions.is_repeat(action, &mut form) {
+        Ok(Some(ActionOutcome::repeated()))
+    } else {
+        perform(visit, action, form).await
+    };
+
+    let (status, outcome) = match result {
         Ok(Some(outcome)) => (StatusCode::OK, outcome),
+        Err(refusal) if is_edit && refusal.message.contains(OUTDATED) => {
+            (StatusCode::OK, ActionOutcome::outdated())
+        }
         Ok(None) => return (StatusCode::NOT_FOUND, pages::not_found()),
         Err(refusal) => {
             // A trace changes nothing, so its failure is not a matter of the right to make changes.
@@ -113,6 +159,9 @@ async fn perform(
 
     Ok(Some(match action {
         DrainNode::NAME => run_simple::<DrainNode>(visit, form, (), "The drain has begun.").await?,
+        AcknowledgeProblems::NAME => {
+            run_simple::<AcknowledgeProblems>(visit, form, (), "It is acknowledged.").await?
+        }
         SetActorValue::NAME => {
             run_simple::<SetActorValue>(visit, form, RawJson(body.into()), "The value is saved.")
                 .await?
@@ -207,10 +256,7 @@ async fn perform(
         }
         TraceProxy::NAME => {
             let trace = visit.request(parse_request::<TraceProxy>(form)?).await?;
-            ActionOutcome {
-                is_ok: true,
-                body: proxies::render_trace(&trace),
-            }
+            ActionOutcome::new(true, proxies::render_trace(&trace))
         }
         _ => return Ok(None),
     }))
@@ -260,14 +306,11 @@ async fn save_setting(
     } else {
         Tone::Good
     };
-    Ok(ActionOutcome {
-        is_ok: true,
-        body: notice(
-            tone,
-            "The item is saved.",
-            warning.map(plain).unwrap_or_default(),
-        ),
-    })
+    let warning = warning.map(plain).unwrap_or_default();
+    Ok(ActionOutcome::new(
+        true,
+        notice(tone, "The item is saved.", warning),
+    ))
 }
 
 async fn rerun(

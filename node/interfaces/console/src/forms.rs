@@ -60,6 +60,7 @@ macro_rules! actions {
 
 actions! {
     DrainNode: "drain";
+    AcknowledgeProblems: "acknowledge";
     CallActor: "call";
     SetActorValue: "set-value";
     DeleteActorValue: "delete-value";

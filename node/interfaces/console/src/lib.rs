@@ -45,6 +45,7 @@ mod forms;
 mod guard;
 mod pages;
 mod server;
+mod submissions;
 mod view;
 mod visit;
 mod words;

@@ -23,6 +23,7 @@ use hyper::body::Incoming;
 use crate::forms::FormValues;
 use crate::guard::OriginGuard;
 use crate::pages::{self, NavigationLink, SECTIONS};
+use crate::submissions::RecentSubmissions;
 use crate::view::{ConsolePage, markup};
 use crate::visit::{ACTION_TIMEOUT, ConsoleBackend, PageVisit, READ_TIMEOUT};
 use crate::{actions, downloads, words};
@@ -70,6 +71,7 @@ const STATIC_FILES: [(&str, &str, &str); 3] = [
 pub struct ConsoleServer {
     backend: Arc<dyn ConsoleBackend>,
     guard: Arc<OriginGuard>,
+    submissions: Arc<RecentSubmissions>,
     /// The client of this connection.
     client: IpAddr,
 }
@@ -101,6 +103,7 @@ impl ConsoleServer {
         Self {
             backend,
             guard: Arc::new(guard),
+            submissions: Arc::default(),
             client: Ipv4Addr::LOCALHOST.into(),
         }
     }
@@ -214,7 +217,7 @@ impl ConsoleServer {
         }
 
         visit.timeout = ACTION_TIMEOUT;
-        let (status, page) = actions::run(&visit, form).await;
+        let (status, page) = actions::run(&visit, form, &self.submissions).await;
         page_response(status, &visit, &page)
     }
 }

@@ -5,6 +5,8 @@ use std::fmt;
 
 use askama::Template;
 
+use crate::submissions::SUBMISSION_FIELD;
+
 /// HTML rendered by a template.
 #[derive(Debug, Clone, Default)]
 pub struct Markup(String);
@@ -134,8 +136,13 @@ impl ConsolePage {
 
     /// Stops the browser script from refreshing the page.
     pub fn without_refresh(self) -> Self {
+        self.refreshing_if(false)
+    }
+
+    /// Lets the browser script refresh the page only if `is_live`.
+    pub fn refreshing_if(self, is_live: bool) -> Self {
         Self {
-            is_still: true,
+            is_still: !is_live,
             ..self
         }
     }
@@ -444,7 +451,10 @@ impl ActionForm {
     /// Creates a form that posts its fields and the page token, which protects against CSRF, to
     /// `target`.
     pub fn post(name: &'static str, target: String, page_token: &str, button: &str) -> Self {
-        let hidden = vec![("page-token", page_token.to_owned())];
+        let hidden = vec![
+            ("page-token", page_token.to_owned()),
+            (SUBMISSION_FIELD, format!("{:016x}", rand::random::<u64>())),
+        ];
         Self {
             name,
             method: "post",

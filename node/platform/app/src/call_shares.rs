@@ -2,8 +2,9 @@
 //! limit. If one actor type, app or server hangs, calls of others still get permits.
 
 use callboard_base::descriptors;
+use callboard_base::problems::NodeProblems;
 use callboard_base::shares::{RequestPermit, RequestShares};
-use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER};
+use callboard_http::error::ApiError;
 use callboard_http::rare_headers::RareHeaders;
 use http::{HeaderMap, Version};
 
@@ -11,14 +12,20 @@ use crate::call::REENTRANCY_ID;
 
 /// The calls in progress that came through the HTTP API or the gRPC API. The ingress has limits of
 /// its own.
-pub struct CallShares(RequestShares);
+pub struct CallShares {
+    shares: RequestShares,
+    problems: NodeProblems,
+}
 
 impl CallShares {
     /// Creates the shares, with at most `requests` calls in flight.
-    pub fn new(requests: usize) -> Self {
-        // Calls get only half of the API's connections. The app needs the other half to read and
-        // write state in the turns that these calls begin.
-        Self(RequestShares::new(requests, descriptors::budget().api / 2))
+    pub fn new(requests: usize, problems: &NodeProblems) -> Self {
+        // Calls leave some of the connections that the API always has. With those, the app reads and
+        // writes state in the turns that the calls begin.
+        Self {
+            shares: RequestShares::new(requests, descriptors::budget().api / 16 * 15),
+            problems: problems.clone(),
+        }
     }
 
     /// Acquires a permit for a call of an actor. `version` is that of the caller's request.
@@ -31,12 +38,13 @@ impl CallShares {
         version: Version,
         actor_type: &str,
     ) -> Result<RequestPermit, ApiError> {
-        self.acquire(version, "actor type", actor_type)
+        self.acquire(version, ("actor type", actor_type), "")
     }
 
     /// Acquires a permit for a call of an actor's method.
     ///
-    /// A reentrant call needs none, because the turn that waits for it has one.
+    /// A reentrant call needs none, because the turn that waits for it has one. For other nested
+    /// calls, each method leaves some of the type's share.
     ///
     /// # Errors
     ///
@@ -46,11 +54,13 @@ impl CallShares {
         version: Version,
         headers: &HeaderMap,
         actor_type: &str,
+        method: &str,
     ) -> Result<Option<RequestPermit>, ApiError> {
         if headers.has_rare(&REENTRANCY_ID) {
             return Ok(None);
         }
-        self.acquire_for_actor_type(version, actor_type).map(Some)
+        self.acquire(version, ("actor type", actor_type), method)
+            .map(Some)
     }
 
     /// Acquires a permit for an invocation of an app, a service or a URL.
@@ -63,16 +73,22 @@ impl CallShares {
         version: Version,
         target: &str,
     ) -> Result<RequestPermit, ApiError> {
-        self.acquire(version, "target", canonical_name(target))
+        self.acquire(version, ("target", canonical_name(target)), "")
     }
 
-    fn acquire(&self, version: Version, kind: &str, name: &str) -> Result<RequestPermit, ApiError> {
-        self.0.try_acquire(version, (kind, name)).ok_or_else(|| {
+    fn acquire(
+        &self,
+        version: Version,
+        (kind, name): (&str, &str),
+        method: &str,
+    ) -> Result<RequestPermit, ApiError> {
+        let permit = self
+            .shares
+            .try_acquire_in_group(version, (kind, name), method);
+        permit.ok_or_else(|| {
             let message =
                 format!("too many calls of the {kind} {name} are in progress on this node");
-            ApiError::new(ApiCode::Overloaded, message)
-                .retry_after(TRANSIENT_RETRY_AFTER)
-                .unsent(true)
+            ApiError::overloaded(&self.problems, "calls", message)
         })
     }
 }
@@ -96,7 +112,7 @@ mod tests {
 
     #[test]
     fn an_actor_type_that_hangs_leaves_places_for_other_types_and_for_invocations() {
-        let calls = CallShares::new(8);
+        let calls = CallShares::new(8, &NodeProblems::default());
         let held: Vec<_> = (0..8)
             .filter_map(|_| calls.acquire_for_actor_type(Version::HTTP_2, "Hangs").ok())
             .collect();

@@ -1,8 +1,7 @@
 //! [`AppChannel`] admits requests to the local app, sends them, and publishes an `AppView`, from
 //! which the node learns which actor types it can host.
 //!
-//! A request needs a healthy app and a *slot*: a permit of `--app-max-concurrency`. Each actor type
-//! or kind of request may use only a *share* of the slots. *Grants* are the actor types that the
+//! A request needs a healthy app and a *slot* (`shares.rs`). *Grants* are the actor types that the
 //! cluster allows this app to host.
 //!
 //! `bindings`, `jobs` and `topics` add kinds of requests. `transport`, `grpc`, `events` (streams
@@ -33,23 +32,23 @@ use callboard_http::client::http1::{ALWAYS_OPEN, SendError, WriteGate};
 use callboard_http::client::net::DialError;
 use callboard_http::rare_headers::RareHeaders;
 use callboard_http::server::{OpenCounter, OpenGuard};
-use callboard_http::{internal_headers, tunnel};
+use callboard_http::{internal_headers, streams, tunnel};
 use callboard_resources::middleware::{PipelineRun, run_pipeline};
 use callboard_resources::{LiveResources, ResourcePart};
 use callboard_telemetry::stats::CallStats;
 use callboard_util::Instant;
 use futures_util::TryFutureExt;
 use http::header::{HOST, HeaderName, HeaderValue};
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, Method, Request, Response};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 
 use super::app_state::{AppEvent, AppState, AppStatusChange, ObservationPlan};
 use super::callback_routes::{CallbackRefusal, CallbackRoutes};
 use super::error::Error;
 use super::grants::TypeGrants;
 use super::limits::ChannelLimits;
-use super::shares::{AppShares, callback_share_name, invocation_share_name};
+use super::shares::{AppSlots, SlotPermit, SlotUser};
 use super::view::AppView;
 use super::{call, callback_routes};
 use crate::metrics::AppCalls;
@@ -66,6 +65,10 @@ pub const API_TOKEN: HeaderName = HeaderName::from_static("dapr-api-token");
 /// How long an invocation waits for a starting app. Actor calls wait equally long.
 pub const APP_START_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long the streams of clients stay open after [`AppChannel::end_client_streams`]. An app may
+/// write an event to them only after it has acknowledged it.
+const LAST_EVENTS_DELAY: Duration = Duration::from_millis(100);
+
 /// Which routes of the app an invocation may reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RouteAccess {
@@ -78,10 +81,7 @@ pub enum RouteAccess {
 /// One request that the app is handling. Held until its response has ended.
 #[derive(Debug)]
 pub struct AppSlot {
-    /// A permit of `--app-max-concurrency`.
-    _permit: Option<OwnedSemaphorePermit>,
-    /// A permit of the share of that limit that one actor type or kind of request may use.
-    _share: Option<OwnedSemaphorePermit>,
+    permit: SlotPermit,
     _count: Option<OpenGuard>,
 }
 
@@ -103,15 +103,15 @@ pub(crate) struct AppChannelInner {
     app_id: HeaderValue,
     host: HeaderValue,
     token: Option<HeaderValue>,
-    /// The semaphore that enforces `--app-max-concurrency`.
-    slots: Option<Arc<Semaphore>>,
-    shares: Option<AppShares>,
+    slots: Option<AppSlots>,
     /// Counts the requests that the app is handling.
     calls: Arc<OpenCounter>,
     /// Counts the actor calls that were sent to the app and have no whole response yet.
     turns_in_flight: Arc<OpenCounter>,
     /// Whether the node is stopping.
     draining: AtomicBool,
+    /// Whether the websockets and event streams of the app's clients must end.
+    ends_client_streams: watch::Sender<bool>,
     limits: ChannelLimits,
     tasks: Tasks,
     event_streams: ActorEventStreams,
@@ -173,12 +173,11 @@ impl AppChannel {
             token: app_token.map(|token| header_value(&token, "APP_API_TOKEN")),
             slots: config
                 .as_ref()
-                .and_then(|app| app.max_concurrency)
-                .map(|max| Arc::new(Semaphore::new(max))),
-            shares: config.as_ref().and_then(AppShares::for_app),
+                .and_then(|app| AppSlots::for_app(app, tasks.problems())),
             calls: OpenCounter::new(usize::MAX),
             turns_in_flight: OpenCounter::new(usize::MAX),
             draining: AtomicBool::new(false),
+            ends_client_streams: watch::Sender::new(false),
             transport,
             limits,
             tasks: tasks.clone(),
@@ -320,10 +319,7 @@ impl AppChannel {
         gate: WriteGate<'_>,
     ) -> Result<Response<Bytes>, Error> {
         let inner = &self.inner;
-        let _slot = inner
-            .acquire_slot(callback_share_name(request.uri()))
-            .await?;
-
+        let _slot = inner.acquire_slot(SlotUser::for_request(request)).await?;
         let sent = OnceLock::new();
         let gate = || gate() && inner.try_count_sent(&sent);
         inner
@@ -364,9 +360,7 @@ impl AppChannel {
         gate: WriteGate<'_>,
     ) -> Result<Response<Bytes>, Error> {
         let inner = &self.inner;
-        let _slot = inner
-            .acquire_slot(callback_share_name(request.uri()))
-            .await?;
+        let _slot = inner.acquire_slot(SlotUser::for_request(&request)).await?;
 
         let sent = OnceLock::new();
         let gate = || gate() && inner.try_count_sent(&sent);
@@ -409,12 +403,12 @@ impl AppChannel {
     ) -> Result<Response<Body>, Error> {
         let inner = &self.inner;
         let wait_for_start = !request.headers().contains_key(internal_headers::FAIL_FAST);
-        let share_name = invocation_share_name(request.headers());
+        let user = SlotUser::for_invocation(&request);
         let admission = self
-            .admit(wait_for_start, share_name)
+            .admit(wait_for_start, user)
             .await
             .inspect_err(|error| inner.count_unsent(&request, error));
-        let (slot, transport) = admission?;
+        let (mut slot, transport) = admission?;
 
         // Check this after `admit`, which may have waited for another process of the app. A gRPC
         // app receives no events at routes.
@@ -431,9 +425,9 @@ impl AppChannel {
         if tunnel::is_tunnel(&request) {
             internal_headers::strip(request.headers_mut());
             let opened = Box::pin(inner.open_tunnel(transport, request));
-            return tokio::time::timeout(inner.limits.response, opened)
-                .await
-                .map_err(timeout_error)?;
+            let opened = tokio::time::timeout(inner.limits.response, opened).await;
+            let response = opened.map_err(timeout_error)??;
+            return Ok(response.map(|body| inner.until_client_streams_end(body)));
         }
 
         if let AppTransport::Grpc(_) = transport {
@@ -444,13 +438,30 @@ impl AppChannel {
         }
 
         internal_headers::strip(request.headers_mut());
+        let is_get = request.method() == Method::GET;
         let sent = inner.send(transport, request, ALWAYS_OPEN);
         let response = tokio::time::timeout(inner.limits.response, sent)
             .await
             .map_err(timeout_error)??;
 
         let (head, body) = response.into_parts();
-        let body = response::stream_app_body(body, Some(inner.clone()), Some(slot)).await;
+        let is_event_stream = streams::announces_events(&head.headers);
+        // `--app-max-concurrency` still limits work whose result is a stream.
+        if is_event_stream
+            && (is_get
+                || !inner
+                    .slots
+                    .as_ref()
+                    .is_some_and(AppSlots::is_operators_limit))
+        {
+            slot.permit = SlotPermit::default();
+        }
+        let mut body = response::stream_app_body(body, Some(inner.clone()), Some(slot)).await;
+
+        // Only the client of a `GET` connects again. Any other stream is a response that will end.
+        if is_event_stream && is_get && body.as_full().is_none() {
+            body = inner.until_client_streams_end(body);
+        }
         Ok(Response::from_parts(head, body))
     }
 
@@ -563,6 +574,12 @@ impl AppChannel {
         self.inner.view.send_modify(|_same| {});
     }
 
+    /// Ends the websockets and event streams that clients have to the app, so that they connect to
+    /// another instance.
+    pub fn end_client_streams(&self) {
+        self.inner.ends_client_streams.send_replace(true);
+    }
+
     /// Whether [`drain`](Self::drain) was called.
     pub fn is_draining(&self) -> bool {
         self.inner.draining.load(Ordering::Acquire)
@@ -581,13 +598,13 @@ impl AppChannel {
     async fn admit(
         &self,
         wait_for_start: bool,
-        share_name: &str,
+        user: SlotUser<'_>,
     ) -> Result<(AppSlot, &AppTransport), Error> {
         if !self.is_starting() {
             self.inner.transport_if_healthy()?;
         }
 
-        let slot = self.inner.acquire_slot(share_name).await?;
+        let slot = self.inner.acquire_slot(user).await?;
         let mut views = self.inner.view.subscribe();
         let mut connected = self.connect().await;
 
@@ -642,32 +659,28 @@ impl AppChannel {
 }
 
 impl AppChannelInner {
-    /// Waits until the app has capacity for one more request, and charges it to the share of
-    /// `share_name`: an actor type, or a kind of request such as `job`.
-    async fn acquire_slot(&self, share_name: &str) -> Result<AppSlot, Error> {
+    /// Waits until the app has capacity for one more request.
+    async fn acquire_slot(&self, user: SlotUser<'_>) -> Result<AppSlot, Error> {
         // Count the request before it waits for its slot: a stopping node shuts its app down as
         // soon as the count is zero.
         let count = self.calls.try_acquire();
 
-        let share = match &self.shares {
-            None => None,
-            Some(shares) => Some(shares.permit(share_name).await?),
-        };
         let permit = match &self.slots {
-            None => None,
-            Some(slots) => Some(
-                slots
-                    .clone()
-                    .acquire_owned()
-                    .await
-                    .map_err(|_closed| Error::NotInitialized)?,
-            ),
+            Some(slots) => slots.acquire(user).await?,
+            None => SlotPermit::default(),
         };
-
         Ok(AppSlot {
-            _permit: permit,
-            _share: share,
+            permit,
             _count: count,
+        })
+    }
+
+    fn until_client_streams_end(&self, body: Body) -> Body {
+        let mut ends = self.ends_client_streams.subscribe();
+        streams::until(body, async move {
+            // Without the sender, the node has stopped.
+            drop(ends.wait_for(|ends| *ends).await);
+            tokio::time::sleep(LAST_EVENTS_DELAY).await;
         })
     }
 

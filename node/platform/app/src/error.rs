@@ -16,6 +16,9 @@ pub enum Error {
     /// No byte of the request was written.
     #[error("error invoking app channel: {0}")]
     NotSent(String),
+    /// No connection to the app has become free in time. Nothing was sent.
+    #[error("all connections to the app are in use")]
+    Overloaded,
     /// No byte of the request was written, because the caller's last-moment check refused it, or
     /// its route is closed to this caller; see [`crate::AppChannel::call_gated`] and
     /// [`crate::AppChannel::forward_with`].
@@ -49,9 +52,11 @@ impl Error {
     /// have run the request (`Unknown`).
     pub fn class(&self) -> ErrorClass {
         match self {
-            Error::NotInitialized | Error::Unhealthy | Error::NotSent(_) | Error::Forbidden => {
-                ErrorClass::Busy
-            }
+            Error::NotInitialized
+            | Error::Unhealthy
+            | Error::NotSent(_)
+            | Error::Overloaded
+            | Error::Forbidden => ErrorClass::Busy,
             Error::Lost(_)
             | Error::Unresponsive(_)
             | Error::TimedOut(_)

@@ -5,11 +5,11 @@
 //! what other ports do not use, until they need it. So a flood takes no share away from another
 //! part.
 //!
-//! An eighth of the limit is for the store. Three sixteenths are for what no client controls or
-//! what lasts only for a moment: listeners, logs, links to other nodes, name look-ups, refusals,
-//! and the nearly empty store of a node beside a shared one. The few connections of the console and
-//! those to script processes are there, too. The rest is divided by weights among the parts that
-//! the node has.
+//! An eighth of the limit is for the store, up to a maximum. So are three sixteenths for what no
+//! client controls or what lasts only for a moment: listeners, logs, links to other nodes, name
+//! look-ups, refusals, and the nearly empty store of a node beside a shared one. The few connections
+//! of the console and those to script processes are there, too. The [`SPARE`] connections come next,
+//! and the rest is divided by weights among the parts that the node has.
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
@@ -27,6 +27,11 @@ pub const MAX_CONNECTIONS: usize = 20_000;
 /// many files hold more than 100 GiB.
 const UNLIMITED_STORE_FILES: usize = 2_048;
 
+/// The maximum of the descriptors that no part has.
+const MAX_UNASSIGNED: usize = 1_536;
+/// Only the descriptors above this number give spare connections beyond the minimum.
+const SPARE_THRESHOLD: usize = 2_048;
+
 static BUDGET: OnceLock<DescriptorBudget> = OnceLock::new();
 static INHERITED_LIMIT: OnceLock<u64> = OnceLock::new();
 
@@ -37,6 +42,10 @@ pub static TO_SERVICES: LazyLock<Arc<FairShares>> =
 /// policies call.
 pub static TO_TARGETS: LazyLock<Arc<FairShares>> =
     LazyLock::new(|| FairShares::new(budget().to_targets));
+
+/// The connections of websockets and event streams to their servers, and those of calls that find
+/// all others to the app in use.
+pub static SPARE: LazyLock<Arc<FairShares>> = LazyLock::new(|| FairShares::new(budget().spare));
 
 /// Which optional parts a node has. The descriptors of absent parts go to the others.
 #[derive(Debug, Clone, Copy, Default)]
@@ -76,8 +85,10 @@ pub struct DescriptorBudget {
     pub to_services: usize,
     /// Connections in [`TO_TARGETS`].
     pub to_targets: usize,
-    /// Websockets that pass through the node. Each has a connection to its server.
-    pub websockets: usize,
+    /// Connections in [`SPARE`].
+    pub spare: usize,
+    /// Connections to all ports that lend each other their shares.
+    pub ports: usize,
     /// Connections to the processes that run scripts.
     pub scripts: usize,
     /// Files of the store. `None`: it needs no limit.
@@ -98,12 +109,22 @@ impl DescriptorBudget {
             .into_iter()
             .map(|(is_present, weight)| if is_present { weight } else { 0 })
             .sum();
-        // `api`, `grpc`, the two ports of `monitoring`, `peers`, `to_services` and `websockets`.
+        // `api`, `grpc`, the two ports of `monitoring`, `peers`, `to_services` and the minimum of
+        // `spare`.
         let fixed_weight = 14 + 2 + 2 + 3 + 2 + 2;
 
-        // Eleven sixteenths of the limit are divided by weight.
-        let unit = (limit / 16 * 11 / (fixed_weight + optional_weight)).max(2);
+        let store = (limit / 8).min(UNLIMITED_STORE_FILES);
+        let unassigned = (limit / 16 * 3).min(MAX_UNASSIGNED);
+        let more_spare = if parts.app || parts.ingress {
+            (limit.saturating_sub(SPARE_THRESHOLD) / 20 * 7).min(2 * MAX_CONNECTIONS)
+        } else {
+            0
+        };
+        let divided = limit - store - unassigned - more_spare;
+        let unit = (divided / (fixed_weight + optional_weight)).max(2);
         let share = |weight: usize| unit.saturating_mul(weight).min(MAX_CONNECTIONS);
+        let port_weight =
+            14 + 2 + 2 + 8 * (usize::from(parts.ingress) + usize::from(parts.registry));
 
         Self {
             api: share(14),
@@ -118,9 +139,10 @@ impl DescriptorBudget {
             to_app: share(6).min(1_024),
             to_services: share(2),
             to_targets: share(6),
-            websockets: share(2).min(2_000),
+            spare: share(2) + more_spare,
+            ports: share(port_weight),
             scripts: (limit / 32).min(512),
-            store: Some(limit / 8).filter(|files| *files < UNLIMITED_STORE_FILES),
+            store: Some(store).filter(|files| *files < UNLIMITED_STORE_FILES),
         }
     }
 }
@@ -195,11 +217,16 @@ mod tests {
                 let always = budget.api + budget.grpc + 2 * budget.monitoring + budget.peers;
                 let connections = always
                     + budget.to_services
-                    + budget.websockets
+                    + budget.spare
                     + usize::from(parts.app) * (budget.to_app + budget.app_endpoint)
                     + usize::from(parts.ingress) * (budget.ingress + budget.to_targets)
                     + usize::from(parts.registry) * budget.registry;
-                assert!(connections <= limit / 16 * 11, "{limit}: {budget:?}");
+                let store = budget.store.unwrap_or(UNLIMITED_STORE_FILES);
+                let unassigned = (limit / 16 * 3).min(MAX_UNASSIGNED);
+                assert!(
+                    connections + store + unassigned <= limit,
+                    "{limit}: {budget:?}"
+                );
                 assert_eq!(budget.store, (limit < 16_384).then_some(limit / 8));
             }
         }

@@ -6,12 +6,22 @@
 //!
 //! Each reservation has a [`BodyOrigin`]. Whatever external clients send or leave unread, the
 //! node's own work can use a quarter of the limit.
+//!
+//! Responses are not refused. `responses` limits them, and slow clients lose theirs before a
+//! reservation here fails. `background` limits the work that the node begins by itself.
+
+mod background;
+mod responses;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use std::time::Duration;
+
+pub use background::BackgroundMemory;
 use bytes::Bytes;
 use callboard_util::work::OverBudget;
+pub use responses::{ResponseRoom, UnreadResponse};
 
 /// The size up to which a request body may exceed the share of its origin, so that logins and
 /// heartbeats get through a flood. External clients can overdraw by a quarter of the limit.
@@ -23,9 +33,12 @@ const MAX_DEFAULT_LIMIT: u64 = 1 << 30;
 
 /// Smaller responses do not count: the number of concurrent requests is limited, so they need
 /// little memory.
-const SMALL_RESPONSE: usize = 64 << 10;
+pub const SMALL_RESPONSE: usize = 64 << 10;
 /// A reservation above this size leaves a sixteenth of the limit to smaller ones.
 const LARGE_BODY: u64 = 1 << 20;
+
+/// How often the first in a queue for memory looks for room.
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The bodies of this process.
 static BODIES: BodyMemory = BodyMemory::new(u64::MAX);
@@ -195,7 +208,7 @@ impl HeldMemory {
                 .or_else(|_full| self.overdraw(additional));
         }
 
-        let capacity = self.pool.capacity(self.origin, bytes);
+        let capacity = self.make_room(bytes, additional);
         let fits = |held: u64| held.saturating_add(additional) <= capacity;
         let (Ok(held) | Err(held)) =
             self.counter()
@@ -251,7 +264,7 @@ impl HeldMemory {
         }
 
         let bytes = self.bytes().saturating_add(additional);
-        let capacity = self.pool.capacity(self.origin, bytes);
+        let capacity = self.make_room(bytes, additional);
         let grown = |held: u64| {
             held.checked_add(additional)
                 .filter(|held| *held <= capacity)
@@ -261,6 +274,22 @@ impl HeldMemory {
             .map_err(|_held| BodyMemoryFull)?;
         self.bytes.fetch_add(additional, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Drops stalled clients until this reservation can grow by `additional` to `bytes`, or none is
+    /// left. Returns the capacity of its origin.
+    fn make_room(&self, bytes: u64, additional: u64) -> u64 {
+        loop {
+            let capacity = self.pool.capacity(self.origin, bytes);
+            let needed = self
+                .counter()
+                .load(Ordering::Relaxed)
+                .saturating_add(additional);
+            let may_help = std::ptr::eq(self.pool, &BODIES) && bytes <= self.max_bytes();
+            if needed <= capacity || !may_help || !responses::drop_stalled(self.origin) {
+                return capacity;
+            }
+        }
     }
 
     /// Grows a small body beyond the share of its origin.
@@ -380,7 +409,7 @@ pub struct HeldResponse {
 
 impl HeldResponse {
     /// Wraps `bytes` so that they count until they are dropped, even above the limit. `memory` may
-    /// already cover them: see [`reserve_declared`](Self::reserve_declared).
+    /// already cover them.
     pub fn hold(bytes: Bytes, memory: HeldMemory) -> Bytes {
         if bytes.len() < SMALL_RESPONSE {
             return bytes;
@@ -418,17 +447,6 @@ impl HeldResponse {
 
         let memory = HeldMemory::for_body(origin, bytes.len() as u64)?;
         Ok(Self::hold(bytes, memory))
-    }
-
-    /// Reserves memory for the response of an app. The reservation is empty if the declared length
-    /// is unknown or small.
-    pub fn reserve_declared(length: Option<u64>) -> HeldMemory {
-        match length {
-            Some(length) if length >= SMALL_RESPONSE as u64 => {
-                HeldMemory::without_limit(BodyOrigin::Own, length)
-            }
-            Some(_) | None => HeldMemory::new(BodyOrigin::Own),
-        }
     }
 }
 

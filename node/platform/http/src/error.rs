@@ -11,6 +11,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use callboard_base::held::BodyMemoryFull;
+use callboard_base::problems::{NodeProblems, Problem, kinds};
 use callboard_util::work::OverBudget;
 use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use http::{Response, StatusCode};
@@ -22,6 +23,17 @@ use super::grpc::detail::ErrorDetail;
 
 /// The `Retry-After` value for transient errors.
 pub const TRANSIENT_RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Lists a refused request for operators. All refusals with the same `limit` are one problem.
+pub fn report_overload(problems: &NodeProblems, limit: &str, reason: &str) {
+    let problem = Problem::new(
+        kinds::OVERLOADED,
+        format!("requests were refused: {reason}"),
+        "`callboard calls` shows calls that hang. Otherwise add nodes, or raise `ulimit -Hn`: see \
+         `callboard help limits`",
+    );
+    problems.record(problem.with_subject(limit), 1);
+}
 
 /// Maps a substring of an error code to the code's category. The first match wins.
 const CATEGORIES: [(&str, &str); 14] = [
@@ -329,6 +341,17 @@ impl ApiError {
         Self::new(ApiCode::Overloaded, full.to_string())
             .retry_after(TRANSIENT_RETRY_AFTER)
             .unsent(true)
+    }
+
+    /// Creates the refusal of a request beyond a limit, and lists it with [`report_overload`].
+    pub fn overloaded(
+        problems: &NodeProblems,
+        limit: &str,
+        reason: impl Into<Cow<'static, str>>,
+    ) -> Self {
+        let error = Self::new(ApiCode::Overloaded, reason);
+        report_overload(problems, limit, &error.message);
+        error.retry_after(TRANSIENT_RETRY_AFTER).unsent(true)
     }
 
     /// Creates an error with the message `failed to invoke, id: …, err: …`.

@@ -14,6 +14,7 @@
 //! | `internal_headers`, `trace_context` | the headers among nodes, and those of traces |
 //! | `rare_headers` | a fast lookup of headers that are usually absent |
 //! | `sites` | the refusal of cross-site requests from browsers |
+//! | `streams` | the limit and the end of websockets and event streams |
 //! | `tunnel`, `tunnel_mark` | websockets through the node |
 //! | `limits`, `open_count` | common limits, and a counter that enforces one |
 //!
@@ -27,6 +28,7 @@ pub mod client;
 pub mod compression;
 pub mod crypto;
 pub mod error;
+pub mod error_text;
 pub mod escaping;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -39,6 +41,7 @@ mod open_count;
 pub mod rare_headers;
 pub mod server;
 pub mod sites;
+pub mod streams;
 pub mod trace_context;
 pub mod tunnel;
 mod tunnel_mark;

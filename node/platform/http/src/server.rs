@@ -12,9 +12,9 @@
 //!
 //! A server at its connection limit closes idle connections before it refuses a client (`table`).
 //!
-//! `connection` serves one connection, and `activity` tracks its timeouts. `stream` and `tls` are
-//! the listeners, `handler` is the trait that an API implements, `limits` has the settings, and
-//! `shared` the state of all connections.
+//! `connection` serves one connection, `activity` tracks its timeouts, and `served_body` hands it
+//! the responses. `stream` and `tls` are the listeners, `handler` is the trait that an API
+//! implements, `limits` has the settings, and `shared` the state of all connections.
 //!
 //! When the server closes, it accepts no more connections, waits for the requests in flight, and
 //! cuts the rest after the grace period.
@@ -27,6 +27,7 @@ mod connection;
 mod handler;
 mod header_guard;
 mod limits;
+mod served_body;
 mod shared;
 mod stream;
 mod table;
@@ -55,6 +56,7 @@ use self::shared::ServerShared;
 pub use self::stream::ConnectionTransport;
 use self::stream::{AcceptConnections, ServerStream};
 use self::tls::{OptionalTlsListener, TlsListener};
+use super::error::report_overload;
 pub use super::open_count::{OpenCounter, OpenGuard};
 
 /// Serves any number of listeners; clones share the connections.
@@ -314,6 +316,12 @@ impl ServerShared {
             self.tasks.spawn(TaskKind::Work, "connection", task);
             return;
         }
+
+        report_overload(
+            self.tasks.problems(),
+            "connections",
+            "too many open connections",
+        );
 
         // If there are too many refusals as well, just close the connection.
         if let Some(count_guard) = self.refusals.try_acquire() {

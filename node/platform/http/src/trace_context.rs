@@ -58,6 +58,11 @@ impl SpanContext {
             .and_then(|value| parse_traceparent(value.as_bytes()))
     }
 
+    /// Reads a value of the header `traceparent`.
+    pub fn parse(traceparent: &[u8]) -> Option<Self> {
+        parse_traceparent(traceparent)
+    }
+
     /// Returns the mark, which identifies the nearest enclosing turn.
     pub const fn mark(self) -> u32 {
         (self.span >> 32) as u32

@@ -12,8 +12,6 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use callboard_base::descriptors;
-use callboard_base::shares::{FairPermit, FairShares};
 use callboard_base::tasks::{TaskKind, Tasks};
 use futures_util::future::{Either, select};
 use http::header::{CONNECTION, HeaderName, HeaderValue, UPGRADE};
@@ -28,7 +26,9 @@ use super::body::{self, Body};
 use super::client::egress;
 use super::client::http1::SendError;
 use super::client::net::{ClientStream, ServerAddress};
+use super::error::ApiError;
 use super::open_count::{OpenCounter, OpenGuard};
+use super::streams::StreamUser;
 use super::tunnel_mark::TunnelMark;
 pub use super::tunnel_mark::is_tunnel;
 
@@ -43,43 +43,10 @@ const LINGER: Duration = Duration::from_secs(5);
 /// The websockets of this process's own clients.
 static CLIENT_WEBSOCKETS: LazyLock<Arc<OpenCounter>> =
     LazyLock::new(|| OpenCounter::new(usize::MAX));
-/// The limit for all websockets that pass through this process. Each has a connection to its server
-/// or to another node.
-static PERMITS: LazyLock<Arc<FairShares>> =
-    LazyLock::new(|| FairShares::new(descriptors::budget().websockets));
-
-/// Where a websocket enters the node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum TunnelEntry {
-    /// The HTTP API.
-    Api,
-    /// The ingress.
-    Ingress,
-    /// The port for other nodes.
-    Node,
-}
-
-/// Takes a permit for one more websocket. `user` names the party to which it is charged. No single
-/// entry or user can take all permits.
-///
-/// # Errors
-///
-/// The user or the entry has used up its share of the websockets.
-pub fn admit(entry: TunnelEntry, user: &str) -> Result<FairPermit, TooManyWebsockets> {
-    PERMITS
-        .try_acquire_in_group(entry, user)
-        .ok_or(TooManyWebsockets)
-}
-
 /// Resolves when no client of this process has a websocket open.
 pub async fn all_ended() {
     CLIENT_WEBSOCKETS.wait_for_zero().await;
 }
-
-/// Too many websockets are open.
-#[derive(Debug, thiserror::Error)]
-#[error("too many websockets are open on this node")]
-pub struct TooManyWebsockets;
 
 /// Whether the client requests a websocket.
 pub fn is_requested<B>(request: &Request<B>) -> bool {
@@ -98,7 +65,7 @@ pub fn add_upgrade_headers(headers: &mut HeaderMap) {
 /// The client's side of a websocket.
 pub struct ClientTunnel {
     to_server: mpsc::Sender<Result<Bytes, body::Error>>,
-    count_guard: OpenGuard,
+    count_guard: Option<OpenGuard>,
 }
 
 impl ClientTunnel {
@@ -106,16 +73,12 @@ impl ClientTunnel {
     ///
     /// # Errors
     ///
-    /// As [`admit`].
-    pub fn begin(
-        request: &mut Request<Body>,
-        entry: TunnelEntry,
-        user: &str,
-    ) -> Result<Self, TooManyWebsockets> {
+    /// The same as for [`StreamUser::admit`].
+    pub fn begin(request: &mut Request<Body>, user: StreamUser<'_>) -> Result<Self, ApiError> {
+        let permit = user.admit()?;
         let count_guard = CLIENT_WEBSOCKETS
             .try_acquire()
-            .ok_or(TooManyWebsockets)?
-            .holding(admit(entry, user)?);
+            .map(|guard| guard.holding(permit));
         let (to_server, body) = Body::channel(BUFFERED_CHUNKS);
         *request.body_mut() = body;
         request.extensions_mut().insert(TunnelMark);
@@ -139,13 +102,7 @@ impl ClientTunnel {
 
         let from_server = std::mem::take(response.body_mut());
         add_upgrade_headers(response.headers_mut());
-        spawn_relay(
-            client,
-            self.to_server,
-            from_server,
-            Some(self.count_guard),
-            tasks,
-        );
+        spawn_relay(client, self.to_server, from_server, self.count_guard, tasks);
         response
     }
 }

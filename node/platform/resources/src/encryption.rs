@@ -75,6 +75,10 @@ impl StateEncryption {
     }
 
     /// Decrypts a value with the primary key, or else with the secondary one.
+    ///
+    /// # Errors
+    ///
+    /// Neither key fits, or the value is damaged.
     pub fn open(&self, sealed: &[u8]) -> Result<Vec<u8>, DecryptionError> {
         let (nonce, value) = sealed
             .split_first_chunk::<NONCE_LEN>()

@@ -93,6 +93,7 @@ pub use configuration::Configuration;
 pub use document::{
     EnvVars, ResourceMetadata, ResourceReader, is_truthy, may_read_variable, merge_keys,
 };
+pub use encryption::StateEncryption;
 pub use endpoint::HttpEndpoint;
 pub use error::{Error, IgnoredResource, ResourceFault};
 pub use files::{ResourceFiles, read_text};

@@ -41,7 +41,7 @@ use super::{binding, broker_checks, document, files, pubsub, same_server, secret
 /// The prefix of lock store types.
 const LOCK_TYPE_PREFIX: &str = "lock.";
 /// The prefix of configuration store types.
-const CONFIGURATION_TYPE_PREFIX: &str = "configuration.";
+pub(crate) const CONFIGURATION_TYPE_PREFIX: &str = "configuration.";
 
 /// The resources that are meant for this node.
 #[derive(Debug, Default)]

@@ -124,6 +124,12 @@ pub(super) const CONNECTION_SETTINGS: [&str; 9] = [
 ];
 
 impl StateComponent {
+    /// Whether this is a configuration store, whose items the state API can write, too.
+    pub fn is_configuration(&self) -> bool {
+        self.kind
+            .starts_with(crate::resources::CONFIGURATION_TYPE_PREFIX)
+    }
+
     /// Creates the default store, which an app has if no file defines one.
     pub fn default_for_app(app_id: &str) -> Self {
         Self {

@@ -39,5 +39,6 @@ pub use reports::{
 pub use steps::{CallStepKind, StepLink, TraceNotice};
 pub use turns::MAX_TURNS_PER_ACTOR;
 pub use watch::{
-    AppWatch, CallWatch, DeliveryWatch, MailboxWatch, StepWatch, method_from_path, response_status,
+    AppWatch, CallWatch, DeliveryWatch, IngressWatch, MailboxWatch, StepWatch, method_from_path,
+    response_body, response_status,
 };

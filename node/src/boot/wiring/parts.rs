@@ -88,6 +88,7 @@ pub fn registry_context(joined: &JoinedNode, disk: DiskMonitor) -> RegistryConte
         groups: joined.groups().clone(),
         meta: joined.meta.clone(),
         links: joined.links.clone(),
+        view: std::sync::OnceLock::new(),
         tasks,
         shutdown: shutdown.graceful,
         accounts: joined.local.config.registry.accounts.clone(),

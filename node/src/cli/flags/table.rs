@@ -113,7 +113,7 @@ pub static FLAGS: &[FlagSpec] = &[
         Values,
         App,
         "RULE,...",
-        "Which missed reminders and jobs fire: [TYPE[/NAME]=]all, latest or none [default: all]",
+        "Which missed reminders, jobs and timers fire: [TYPE[/NAME]=]all, latest or none [default: all]",
     )
     .env("CALLBOARD_MISSED_FIRINGS"),
     FlagSpec::new(
@@ -890,7 +890,7 @@ pub static FLAGS: &[FlagSpec] = &[
         Value,
         Limits,
         "SIZE",
-        "Memory for the bodies of requests in progress [default: a quarter, at most 1Gi]",
+        "Memory for requests in progress; sizes that for responses, too [default: a quarter, at most 1Gi]",
     ),
     FlagSpec::new(
         "read-buffer-size",

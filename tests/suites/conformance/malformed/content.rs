@@ -225,9 +225,9 @@ async fn giant_names_and_keys_are_refused() {
             ("GET", format!("/v1.0/invoke/{name}/method/a")),
             ("PUT", format!("/v1.0/metadata/{name}")),
         ];
-        // A request head that exceeds the buffer is refused, or the connection is closed while it
-        // is being sent.
-        for (method, url) in named.iter().chain(&unbounded) {
+        // A URL that is too long is refused, or the connection is closed while it is being sent.
+        let too_long = unbounded.iter().filter(|_| length > 32 << 10);
+        for (method, url) in named.iter().chain(too_long) {
             if let Ok(response) = victim.node.request(method, url).body("x").try_send().await {
                 is_refused(&response, &format!("{method} with {length}"));
             }

@@ -116,6 +116,23 @@ async fn headers_up_to_the_buffer_pass_and_larger_ones_are_refused() {
         .send()
         .await
         .expect(200);
+    // The longest key, of which a URL escapes each byte.
+    let key = "键".repeat(1_365);
+    let item = serde_json::json!([{ "key": key, "value": 1 }]);
+    small
+        .post("/v1.0/state/statestore")
+        .json(&item)
+        .send()
+        .await
+        .expect_empty();
+    let path = format!(
+        "/v1.0/state/statestore/{}",
+        callboard_tests::http::encode(&key)
+    );
+    assert_eq!(small.get(&path).send().await.expect(200).json(), 1);
+    let refused = small.get(&path.repeat(3)).send().await.expect(414);
+    assert!(refused.text().contains("32768 are allowed"));
+
     for h2 in [false, true] {
         let request = small.get(url).header("x-long", &"x".repeat(9_000));
         let refused = if h2 { request.h2() } else { request }

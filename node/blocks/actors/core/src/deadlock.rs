@@ -12,7 +12,8 @@
 //!
 //! **Suspected causes.** Most SDKs pass no context on. Then the node guesses that a call comes from
 //! the latest turn that ran in the calling app when the call arrived. A cycle with such a guess is
-//! only reported, never broken.
+//! only reported, unless all its turns are deactivations. The host soon gives those up, and the
+//! calls behind them would then fail anyway.
 //!
 //! **No phantom cycles.** The owners report at different moments. But a call never returns to an
 //! earlier state, and reports how long it has been in its present one. So all calls of a cycle were
@@ -32,6 +33,10 @@ use serde::{Deserialize, Serialize};
 
 /// The minimum age of a call before the node guesses its cause.
 pub const SUSPECT_AFTER: Duration = Duration::from_secs(3);
+/// The [`LiveCall::method`] of a deactivation.
+pub const DEACTIVATION: &str = "(deactivate)";
+/// How much longer than a certain cycle a suspected one of deactivations must last.
+const SUSPECTED_AGE_FACTOR: u32 = 4;
 /// How many turns, and how many waiting calls, take part in the guessing.
 const MAX_GUESSED_CALLS: usize = 512;
 /// How far the wall clocks of two owners may differ without spoiling a guess, in microseconds.
@@ -147,6 +152,8 @@ impl fmt::Display for LiveCall {
 pub struct WaitCycle {
     /// Whether no part of it is a guess.
     pub is_certain: bool,
+    /// Whether each of its turns is a deactivation.
+    pub is_of_deactivations: bool,
     /// Positions in the list of calls. Each waits for the next one. The last one is the victim.
     pub members: Vec<usize>,
     /// The waiting call that has closed the cycle.
@@ -162,8 +169,17 @@ impl WaitCycle {
     /// waiting for it. A `min_age` of zero turns breaking off. `survey_time` is how long the owners
     /// took to report.
     pub fn breaks_in(&self, min_age: Duration, survey_time: Duration) -> Option<Duration> {
-        let breaks = self.is_certain && !min_age.is_zero();
-        breaks.then(|| min_age.saturating_add(survey_time).saturating_sub(self.age))
+        let limit = self.age_limit(min_age).filter(|limit| !limit.is_zero())?;
+        Some(limit.saturating_add(survey_time).saturating_sub(self.age))
+    }
+
+    /// Returns the age at which the cycle is broken, if that of a certain one is `min_age`.
+    pub fn age_limit(&self, min_age: Duration) -> Option<Duration> {
+        if self.is_certain {
+            return Some(min_age);
+        }
+        self.is_of_deactivations
+            .then(|| min_age.saturating_mul(SUSPECTED_AGE_FACTOR))
     }
 
     /// Formats the cycle as `Account/a.transfer -> Account/b.deposit -> Account/a.balance`.
@@ -346,8 +362,12 @@ impl<'a> WaitGraph<'a> {
                         .map(|index| calls[*index].age())
                         .min()
                         .unwrap_or_default();
+                    let is_of_deactivations = members
+                        .iter()
+                        .all(|index| calls[*index].waits || calls[*index].method == DEACTIVATION);
                     cycles.push(WaitCycle {
                         is_certain: true,
+                        is_of_deactivations,
                         members,
                         victim,
                         age,

@@ -4,7 +4,8 @@
 //! the node asks the actor's owner for a turn, as any caller does, and then calls
 //! [`TimerTable::finish_tick`]. Only then is the next tick queued, at the previous *scheduled*
 //! instant plus the period. So ticks of one timer never overlap, lateness does not accumulate, and
-//! ticks that became due while a callback ran follow at once.
+//! ticks that became due while a callback ran follow at once, unless [`TimerTable::skip_missed`]
+//! leaves them out.
 //!
 //! A timer is replaced by creating one of the same name. Every creation has its own `instance`
 //! number. After a replacement or deletion, a tick that was taken before is not current any more.
@@ -13,7 +14,7 @@
 //!
 //! *Invariants.* At most one tick of an instance is in flight; no tick is taken before it is due; a
 //! repetition count in the period (ISO 8601 `Rn/`) counts ticks whether or not the callback
-//! succeeded; there are at most `limit` timers.
+//! succeeded; there are at most `limit` timers, with at most `max_bytes`.
 //!
 //! *Deliberately absent:* retries (a failed tick is only logged), persistence, a clock.
 
@@ -25,6 +26,10 @@ use callboard_dapr::reminder::data_member;
 use callboard_dapr::reminder::schedule::{self, Schedule};
 use callboard_types::{ActorKey, ErrorClass, Timestamp};
 use callboard_util::parse::json::{self, JsonFields, quoted};
+
+use callboard_dapr::reminder::StoredSchedule;
+
+use crate::missed::{MissedFirings, OverdueFiring};
 
 /// Why a timer was not created. The text follows Dapr's "error creating actor timer: ".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -38,6 +43,15 @@ pub enum Error {
         /// The limit of the table, in timers.
         limit: usize,
     },
+    /// The timers would take too much memory with this one.
+    #[error(
+        "the timers of this node hold their limit of {max_bytes} bytes, a quarter of \
+         --max-body-memory: keep large data in the actor's state"
+    )]
+    TooLarge {
+        /// The limit of the table, in bytes.
+        max_bytes: usize,
+    },
 }
 
 impl Error {
@@ -45,7 +59,7 @@ impl Error {
     pub fn class(&self) -> ErrorClass {
         match self {
             Error::Schedule(error) => error.class(),
-            Error::Full { limit: _ } => ErrorClass::Busy,
+            Error::Full { .. } | Error::TooLarge { .. } => ErrorClass::Busy,
         }
     }
 }
@@ -128,6 +142,8 @@ struct TimerEntry {
     occurrence: u64,
     due: Timestamp,
     is_in_flight: bool,
+    /// The length of all texts that the app has chosen.
+    bytes: usize,
 }
 
 /// The timers of one node.
@@ -135,6 +151,8 @@ struct TimerEntry {
 pub struct TimerTable {
     limit: usize,
     len: usize,
+    max_bytes: usize,
+    bytes: usize,
     /// The latest instance number. It rises with every creation, and is at least the wall-clock
     /// time in microseconds, so that nodes can tell which timer of an actor that has moved is the
     /// later one.
@@ -145,11 +163,13 @@ pub struct TimerTable {
 }
 
 impl TimerTable {
-    /// Creates a table for at most `limit` timers.
-    pub fn new(limit: usize) -> Self {
+    /// Creates a table for at most `limit` timers, whose data and names have `max_bytes` together.
+    pub fn new(limit: usize, max_bytes: usize) -> Self {
         Self {
             limit,
             len: 0,
+            max_bytes,
+            bytes: 0,
             last_instance: 0,
             timers: BTreeMap::new(),
             queue: BTreeSet::new(),
@@ -175,8 +195,22 @@ impl TimerTable {
         let schedule =
             Schedule::timer(&key, &request.due_time, &request.period, &request.ttl, wall)?
                 .shifted(wall, now);
-        if self.entry(actor, name).is_none() && self.len >= self.limit {
+        let replaced = self.entry(actor, name).map(|entry| entry.bytes);
+        if replaced.is_none() && self.len >= self.limit {
             return Err(Error::Full { limit: self.limit });
+        }
+        let texts = [
+            &key,
+            &request.callback,
+            &request.due_time,
+            &request.period,
+            &request.ttl,
+        ];
+        let bytes = request.data.as_ref().map_or(0, Bytes::len)
+            + texts.map(String::len).iter().sum::<usize>();
+        if self.bytes - replaced.unwrap_or(0) + bytes > self.max_bytes {
+            let max_bytes = self.max_bytes;
+            return Err(Error::TooLarge { max_bytes });
         }
 
         self.remove(actor, name);
@@ -195,12 +229,14 @@ impl TimerTable {
             occurrence: 1,
             due,
             is_in_flight: false,
+            bytes,
         };
         self.timers
             .entry(actor.clone())
             .or_default()
             .insert(name, entry);
         self.len += 1;
+        self.bytes += bytes;
         Ok(())
     }
 
@@ -219,6 +255,7 @@ impl TimerTable {
         self.queue
             .remove(&(entry.due, entry.instance, actor.clone(), name));
         self.len -= 1;
+        self.bytes -= entry.bytes;
         true
     }
 
@@ -230,11 +267,62 @@ impl TimerTable {
 
         let count = timers.len();
         for (name, entry) in timers {
+            self.bytes -= entry.bytes;
             self.queue
                 .remove(&(entry.due, entry.instance, actor.clone(), name));
         }
         self.len -= count;
         count
+    }
+
+    /// Deletes the actor's timer of this name, or without a name all of them, if they were created
+    /// before `instance`.
+    pub fn remove_older(&mut self, actor: &ActorKey, name: Option<&str>, instance: u64) {
+        let names: Vec<Arc<str>> = match name {
+            Some(name) => vec![name.into()],
+            None => self
+                .for_actor(actor)
+                .map(|(name, ..)| name.into())
+                .collect(),
+        };
+        for name in names {
+            if self
+                .entry(actor, &name)
+                .is_some_and(|entry| entry.instance < instance)
+            {
+                self.remove(actor, &name);
+            }
+        }
+    }
+
+    /// Moves a tick that was taken past those that `choice` leaves out at `now`. Returns whether the
+    /// app gets it.
+    pub fn skip_missed(
+        &mut self,
+        tick: &mut TimerTick,
+        choice: MissedFirings,
+        now: Timestamp,
+    ) -> bool {
+        let entry = self.entry_mut(&tick.actor, &tick.name);
+        let Some(entry) = entry.filter(|it| it.has_tick_in_flight(tick.instance, tick.occurrence))
+        else {
+            return false;
+        };
+
+        let firing = OverdueFiring {
+            due: tick.due,
+            number: tick.occurrence,
+            registered: tick.due,
+            attempt: 1,
+        };
+        let step = choice.step(
+            &StoredSchedule::Reminder(entry.schedule.clone()),
+            firing,
+            now,
+        );
+        (entry.due, entry.occurrence) = (step.due, step.number);
+        (tick.due, tick.occurrence) = (step.due, step.number);
+        step.should_deliver
     }
 
     /// Takes up to `max` ticks that are due, earliest first. Each is in flight until

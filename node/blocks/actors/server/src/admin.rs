@@ -6,6 +6,7 @@
 
 pub mod calls;
 mod context;
+mod dropped;
 pub mod errors;
 pub mod lists;
 pub mod namespaces;

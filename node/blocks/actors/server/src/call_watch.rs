@@ -9,11 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use callboard_config::NodeLimits;
 use callboard_network::queries::NodeQueryClient;
 use callboard_types::{NodeId, PartitionId};
+use callboard_util::Instant;
 
 use crate::live_calls::CallSurvey;
 use crate::owner::SlowCalls;
@@ -31,8 +33,17 @@ const STUCK_AFTER: Duration = Duration::from_millis(500);
 /// the load.
 const COOLDOWN_PER_CALL: Duration = Duration::from_millis(1);
 const MAX_COOLDOWN: Duration = Duration::from_secs(5);
-/// The maximum number of slow calls, and of cycles, that one check logs.
+/// The maximum number of cycles that one check logs, and of slow calls in [`LOG_WINDOW`].
 const MAX_LOG_LINES: usize = 16;
+const LOG_WINDOW: Duration = Duration::from_secs(30);
+
+/// The slow calls of the current [`LOG_WINDOW`].
+#[derive(Default)]
+struct SlowCallLog {
+    began: Instant,
+    lines: usize,
+    omitted: usize,
+}
 
 /// The task that watches the calls in this node's partitions.
 pub(crate) struct DeadlockWatch {
@@ -46,11 +57,12 @@ pub(crate) struct DeadlockWatch {
 impl DeadlockWatch {
     /// Runs until the node's tasks stop.
     pub async fn run(self) {
+        let mut log = SlowCallLog::default();
         loop {
             let check = async {
                 self.report_stuck_turns();
                 let cycle_in = self.break_cycles().await;
-                let slow_in = self.log_slow_calls();
+                let slow_in = self.log_slow_calls(&mut log);
 
                 // Sleep no longer than the shortest limit, so that a call which begins now is seen
                 // before it reaches that limit. A limit of zero is turned off.
@@ -96,10 +108,24 @@ impl DeadlockWatch {
     }
 
     /// Logs the slow calls, and returns the time until the next call becomes slow.
-    fn log_slow_calls(&self) -> Option<Duration> {
+    fn log_slow_calls(&self, log: &mut SlowCallLog) -> Option<Duration> {
         let after = self.limits.slow_call;
         if after.is_zero() {
             return None;
+        }
+
+        let now = clock::monotonic();
+        if now.saturating_since(log.began) >= LOG_WINDOW {
+            let more = log.omitted;
+            if more > 0 {
+                tracing::warn!(
+                    "{more} more calls have run or waited for {after:?}: `callboard calls` lists them"
+                );
+            }
+            *log = SlowCallLog {
+                began: now,
+                ..SlowCallLog::default()
+            };
         }
 
         let mut slow = SlowCalls::default();
@@ -107,18 +133,14 @@ impl DeadlockWatch {
             state
                 .scheduler
                 .calls
-                .find_slow(after, MAX_LOG_LINES, &mut slow);
+                .find_slow(after, MAX_LOG_LINES - log.lines, &mut slow);
         }
 
         for line in &slow.lines {
             tracing::warn!("{line}");
         }
-        if slow.omitted > 0 {
-            let more = slow.omitted;
-            tracing::warn!(
-                "{more} more calls have run or waited for {after:?}: `callboard calls` lists them"
-            );
-        }
+        log.lines += slow.lines.len();
+        log.omitted += slow.omitted;
         slow.next_in
     }
 
@@ -159,8 +181,14 @@ impl DeadlockWatch {
                 }
                 Some(remaining) => {
                     next_in = Some(next_in.map_or(remaining, |next| next.min(remaining)));
+                    let limit = cycle.age_limit(after).unwrap_or(after);
+                    let verb = if cycle.is_certain {
+                        "wait"
+                    } else {
+                        "seem to wait"
+                    };
                     format!(
-                        "These calls wait for each other: {text}. If that lasts for {after:?}, \
+                        "These calls {verb} for each other: {text}. If that lasts for {limit:?}, \
                          the last one fails"
                     )
                 }

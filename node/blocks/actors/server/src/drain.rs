@@ -84,8 +84,14 @@ impl ActorDrain<'_> {
         // and may then end in time with its work half done, so report that.
         let is_blocked = clock::monotonic() >= turn_deadline && self.has_blocked_turns();
         if is_blocked {
-            let summary = "a stop has refused calls that running turns may have needed, so those \
-                        may have ended only in part";
+            let example = self
+                .running_actor()
+                .map(|actor| format!("; one was of {}/{}", actor.actor_type, actor.actor_id));
+            let summary = format!(
+                "a stop has refused calls that running turns may have needed, so those may have \
+                 ended only in part{}",
+                example.unwrap_or_default()
+            );
             let advice = "run two storage nodes and two instances of the app: see \
                           `callboard help operations`";
             self.problems
@@ -133,10 +139,15 @@ impl ActorDrain<'_> {
     }
 
     fn runs_calls(&self) -> bool {
+        self.running_actor().is_some()
+    }
+
+    /// Returns an actor of this node's owners whose call, reminder or timer has a turn.
+    fn running_actor(&self) -> Option<callboard_types::ActorKey> {
         self.owners
             .serving()
             .iter()
-            .any(|state| state.scheduler.has_running_calls())
+            .find_map(|state| state.scheduler.running_actor())
     }
 
     /// Waits until this node's app has no turn, until `deadline` at most.

@@ -37,7 +37,7 @@ mod removal;
 pub(crate) mod service;
 pub(crate) mod sessions;
 mod stale_slots;
-mod timers;
+pub(crate) mod timers;
 pub(crate) mod write_lock;
 
 pub use actor_host::{ActorHost, HostLimits};

@@ -206,6 +206,7 @@ mod runtime;
 mod starting;
 mod stop_flags;
 pub mod store_handover;
+mod timer_notices;
 mod timers;
 mod type_registrar;
 mod unhosted;

@@ -64,6 +64,7 @@ use crate::protocol::{
 };
 use crate::router::ActorRouter;
 use crate::stop_flags::StopFlags;
+use crate::timer_notices::{EndedTimers, TimerNotices};
 use crate::timers::TimerRunner;
 use crate::type_registrar::TypeRegistrar;
 use crate::unhosted::{UnhostedTypes, WaitingWork};
@@ -85,6 +86,7 @@ struct ActorsInner {
     services: OwnerServices,
     /// The rules of this node's app for missed firings.
     missed_firings: Arc<str>,
+    timer_notices: TimerNotices,
 }
 
 /// Start and stop, and the parts that other crates use.
@@ -137,6 +139,7 @@ impl Actors {
             router: router.clone(),
             host: host.clone(),
             stop: stop.clone(),
+            missed_firings: missed_firings.clone(),
             tasks: tasks.clone(),
         };
         tasks.spawn(TaskKind::Service, "timers", Arc::new(timers).run());
@@ -158,6 +161,7 @@ impl Actors {
             hosts,
             services,
             missed_firings,
+            timer_notices: TimerNotices::default(),
             unhosted,
         };
         Self {
@@ -591,6 +595,9 @@ impl Actors {
             .call_owner::<()>(actor, ActorRequest::Delete { begins_by })
             .await?;
         self.inner.host.timers().remove_actor(actor);
+        self.inner
+            .timer_notices
+            .announce(actor, None, clock::wall());
         Ok(())
     }
 
@@ -905,12 +912,37 @@ impl Actors {
         name: &str,
         request: TimerRequest,
     ) -> Result<(), TimerError> {
-        self.inner.host.timers().put(actor, name, request)
+        // The notice must be older than the new timer, but must not go out if that is refused.
+        let replaced_at = clock::wall();
+        self.inner.host.timers().put(actor, name, request)?;
+        self.announce_ended_timer(actor, name, replaced_at);
+        Ok(())
     }
 
     /// Deletes a timer, even if another node has it. A tick that already runs continues.
     pub(crate) fn delete_timer(&self, actor: &ActorKey, name: &str) {
         self.inner.host.timers().delete(actor, name);
+        self.announce_ended_timer(actor, name, clock::wall());
+    }
+
+    fn announce_ended_timer(&self, actor: &ActorKey, name: &str, at: Timestamp) {
+        if self.inner.router.catalog.was_hosted_elsewhere(actor) {
+            self.inner.timer_notices.announce(actor, Some(name), at);
+        }
+    }
+
+    /// Starts the task that tells other nodes which timers have ended.
+    pub(crate) fn send_timer_notices(&self, queries: NodeQueryClient) {
+        let inner = self.inner.clone();
+        self.inner
+            .router
+            .tasks
+            .spawn(TaskKind::Service, "timer-notices", async move {
+                let stopping = inner.router.tasks.stop_token();
+                stopping
+                    .run_until_cancelled(inner.timer_notices.send(&queries))
+                    .await;
+            });
     }
 
     /// How many timers the actors of each type have on this node.
@@ -1071,8 +1103,10 @@ impl Actors {
             host: self.inner.host.clone(),
             partitions: self.inner.router.partitions.clone(),
         };
+        let timers = self.inner.host.timers().clone();
         reporter
             .serve(handlers)
+            .serve_query(move |ended: EndedTimers| ended.apply(&timers))
             .serve_from(&self.inner.router, ActorRouter::handle_forwarded)
             .serve_from(&self.inner.gatherer, RowGatherer::handle_scan)
             .serve(&self.loader(), BatchLoader::handle_load)

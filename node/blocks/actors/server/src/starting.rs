@@ -103,6 +103,7 @@ impl StartingActors {
     /// Starts to watch for deadlocks, and to exchange owners and hosts with the other nodes.
     pub fn start(self, gossip: &GossipHandle, queries: &NodeQueryClient, updates: ClusterUpdates) {
         self.gossip.actors.watch_calls(queries.clone());
+        self.gossip.actors.send_timer_notices(queries.clone());
         self.gossip.start(gossip.clone(), updates);
     }
 }
@@ -114,6 +115,7 @@ fn start_host(context: &BlockContext, owners: &PartitionOwners, setup: ActorSetu
     let limits = Arc::new(config.limits.clone());
     let host_limits = HostLimits {
         timers: limits.timers,
+        timer_bytes: usize::try_from(config.http.body_memory / 4).unwrap_or(usize::MAX),
         turn: limits.turn,
         orphan_timeout: limits.orphan_timeout,
     };

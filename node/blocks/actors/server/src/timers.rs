@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use callboard_actors_core::activation::REPLACEMENT_DELAY;
 use callboard_actors_core::mailbox::RequestKind;
+use callboard_actors_core::missed::MissedFirings;
 use callboard_actors_core::timer::TimerTick;
 use callboard_app::call::AppCall;
 use callboard_app::path;
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_telemetry::stats::response_status;
+use callboard_telemetry::stats::{response_body, response_status};
 use callboard_telemetry::traces::span::Span;
 use callboard_types::NodeId;
 use futures_util::future::OptionFuture;
@@ -34,6 +35,8 @@ pub(crate) struct TimerRunner {
     pub router: Arc<ActorRouter>,
     pub host: ActorHost,
     pub stop: Arc<StopFlags>,
+    /// The rules of `--missed-firings`.
+    pub missed_firings: Arc<str>,
     pub tasks: Tasks,
 }
 
@@ -73,12 +76,10 @@ impl TimerRunner {
     }
 
     /// Runs one tick. A failure is only logged; the timer's schedule continues.
-    async fn tick(self: Arc<Self>, tick: TimerTick) {
-        if self
-            .host
-            .timers()
-            .is_current(&tick.actor, &tick.name, tick.instance, tick.occurrence)
-        {
+    async fn tick(self: Arc<Self>, mut tick: TimerTick) {
+        let choice =
+            MissedFirings::resolve(&self.missed_firings, &tick.actor.actor_type, &tick.name);
+        if self.host.timers().skip_missed(&mut tick, choice) {
             self.deliver(&tick).await;
         }
         self.host.timers().finish_tick(&tick);
@@ -137,7 +138,7 @@ impl TimerRunner {
         if matches!(response, Err(Error::Owner(OwnerError::Unwanted))) {
             watch.discard();
         } else {
-            watch.end(response_status(&response));
+            watch.end_with_body(response_status(&response), response_body(&response));
         }
 
         match response {

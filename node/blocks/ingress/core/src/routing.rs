@@ -371,6 +371,7 @@ pub fn compile_route(
     };
 
     proxy.name = format!("{ROUTE_NAME_PREFIX}{path}");
+    proxy.route_target = Some(route.to.clone());
     let target = RouteDestination::Endpoint(Arc::new(target));
     for endpoint in &mut proxy.endpoints {
         endpoint.host = (!host.is_empty()).then(|| host.clone());

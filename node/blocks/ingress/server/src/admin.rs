@@ -152,6 +152,7 @@ fn local_proxies(ingress: &Ingress, port: Option<u16>) -> ProxiesAnswer {
                 .iter()
                 .map(|endpoint| String::from(&*endpoint.identity.base_path))
                 .collect(),
+            target: None,
             error: bundle.error.as_ref().map(ToString::to_string),
         }
     });
@@ -171,6 +172,7 @@ fn local_proxies(ingress: &Ingress, port: Option<u16>) -> ProxiesAnswer {
             revision: 0,
             environment: environment.to_owned(),
             paths: vec![path.to_owned()],
+            target: proxy.route_target.as_deref().map(without_secrets),
             error: None,
         })
     });
@@ -183,7 +185,19 @@ fn local_proxies(ingress: &Ingress, port: Option<u16>) -> ProxiesAnswer {
     }
 }
 
-/// Waits for the next request to a proxy, at this node and at the enrolled ingresses, and returns
+/// Reduces a URL to its origin, because its other parts may contain a key. Other targets stay whole.
+fn without_secrets(target: &str) -> String {
+    let Some((scheme, rest)) = target.split_once("://") else {
+        return target.to_owned();
+    };
+
+    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    let host = authority.rsplit('@').next().unwrap_or_default();
+    let omitted = if path.len() > 1 { "/\u{2026}" } else { "" };
+    format!("{scheme}://{host}{omitted}")
+}
+
+/// Waits for the next request to a proxy or a route, at this node and at the enrolled ingresses, and returns
 /// its trace. An operator with the role `Reader` gets no variable values: any of them may be a
 /// secret from a key value map, even indirectly through a cache, a script or an encoding.
 ///
@@ -234,11 +248,15 @@ async fn first_trace(mut outcomes: impl Stream<Item = TraceOutcome> + Unpin) -> 
 }
 
 async fn local_trace(ingress: &Ingress, query: &ProxyTraceQuery) -> TraceOutcome {
-    if ingress.served().table.proxy(&query.proxy).is_none() {
-        return Err(NoTrace::UnknownProxy);
-    }
+    let name = [
+        query.proxy.clone(),
+        format!("{ROUTE_NAME_PREFIX}{}", query.proxy),
+    ]
+    .into_iter()
+    .find(|name| ingress.served().table.proxy(name).is_some())
+    .ok_or(NoTrace::UnknownProxy)?;
 
-    let next = ingress.traces.subscribe_next(&query.proxy);
+    let next = ingress.traces.subscribe_next(&name);
     let next = next.ok_or(NoTrace::TooManyCallers)?;
     let wait = Duration::from_secs(query.wait_secs.min(MAX_WAIT_SECS));
     let Ok(Ok(mut trace)) = tokio::time::timeout(wait, next).await else {
@@ -259,7 +277,7 @@ fn trace_error(reason: NoTrace, query: &ProxyTraceQuery) -> ApiError {
         NoTrace::UnknownProxy => ApiError::new(
             ApiCode::NotFound,
             format!(
-                "this node serves no proxy {name}, and no enrolled ingress does; --app-id or \
+                "this node serves no proxy or route {name}, and no enrolled ingress does; --app-id or \
                  --address asks another node"
             ),
         ),

@@ -13,6 +13,7 @@ use callboard_invoke::ServiceInvoker;
 use callboard_os::own_files::OwnFiles;
 use callboard_registry_server::ServiceRegistry;
 use callboard_telemetry::metrics::Metrics;
+use callboard_telemetry::stats::CallStats;
 use callboard_types::ClusterId;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
@@ -39,6 +40,10 @@ pub struct IngressContext {
     pub quotas: SharedQuotas,
     /// The ingress registers its own metrics here.
     pub metrics: Arc<Metrics>,
+    /// Records requests and their calls for operators.
+    pub stats: CallStats,
+    /// The namespace of the node.
+    pub namespace: String,
     /// Runs probes, work after responses, and the task that watches deployments.
     pub tasks: Tasks,
     /// The largest body of a request.

@@ -16,6 +16,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::context::IngressContext;
 use bytes::Bytes;
 use callboard_app::callback_paths;
 use callboard_app::method::{InvokedMethod, RequestedMethod};
@@ -25,11 +26,14 @@ use callboard_base::clock;
 use callboard_base::compute::ComputePool;
 use callboard_base::held::{BodyOrigin, HeldMemory, HeldResponse};
 use callboard_base::tasks::TaskKind;
+use callboard_config::INGRESS_APP;
 use callboard_http::body::Body;
 use callboard_http::client::http1::{ALWAYS_OPEN, SendError};
 use callboard_http::client::net::DialError;
 use callboard_http::client::tls;
-use callboard_http::error::ApiError;
+use callboard_http::error::{ApiCode, ApiError};
+use callboard_http::error_text;
+use callboard_http::streams::{self, StreamEntry, StreamUser};
 use callboard_http::tunnel::ClientTunnel;
 use callboard_http::{internal_headers, tunnel};
 use callboard_ingress_core::directory::ClientDirectory;
@@ -48,6 +52,7 @@ use callboard_ingress_core::variable::FlowValue;
 use callboard_ingress_core::variable::context::ClientFacts;
 use callboard_invoke::callbacks;
 use callboard_policy::path_readings::AmbiguousPath;
+use callboard_util::human::failed_response;
 use callboard_util::work::WorkMemory;
 use futures_util::future::BoxFuture;
 use http::header::{CONTENT_LENGTH, HOST, HeaderName, HeaderValue};
@@ -83,6 +88,8 @@ pub struct RequestOutside {
     pub hops: u32,
     /// The trace that the calls of this request belong to.
     pub trace: TraceHeaders,
+    /// Why the last call has failed. The client does not learn that, but operators do.
+    pub last_failure: Mutex<Option<String>>,
     /// The client's body, if no policy reads it.
     pub request_body: Mutex<Option<Body>>,
     /// The target's body, if no policy reads it.
@@ -137,7 +144,7 @@ impl Outside for RequestOutside {
                 let timeout = call.timeout;
                 let idle_timeout = call.idle_timeout;
 
-                let waiting = progress.wait(idle_timeout, self.exchange(&mut call));
+                let waiting = progress.wait(idle_timeout, self.exchange_for_client(&mut call));
                 let response = tokio::time::timeout(timeout, waiting).await;
                 let (head, body) = response
                     .unwrap_or_else(|_| Err(progress.timeout_error()))?
@@ -259,6 +266,7 @@ impl RequestOutside {
             depth: 0,
             hops,
             trace: TraceHeaders::default(),
+            last_failure: Mutex::default(),
             request_body: Mutex::default(),
             response_body: Mutex::default(),
             websocket: Mutex::default(),
@@ -346,8 +354,75 @@ impl RequestOutside {
         }
     }
 
-    /// Sends the request, and waits for the head of the response.
+    /// Like [`Self::exchange`], for a response that streams to the client.
+    async fn exchange_for_client(
+        &self,
+        call: &mut OutboundCall,
+    ) -> Result<Response<Body>, CallError> {
+        let response = self.exchange(call).await?;
+        // Another proxy has admitted its own stream.
+        if !streams::is_event_stream(&response)
+            || matches!(call.destination, CallDestination::Proxy(_))
+        {
+            return Ok(response);
+        }
+
+        let verb = Method::from_bytes(call.message.verb.as_bytes()).unwrap_or_default();
+        let admitted = self.stream_user().admit_events(&verb, response);
+        admitted.map_err(|refusal| match refusal.code == ApiCode::OutcomeUnknown {
+            true => CallError::Broken(refusal.message.into_owned()),
+            false => CallError::Refused(refusal.message.into_owned()),
+        })
+    }
+
+    fn stream_user(&self) -> StreamUser<'_> {
+        StreamUser {
+            entry: StreamEntry::Public,
+            name: &self.client.ip,
+            problems: self.ingress.context.tasks.problems(),
+        }
+    }
+
+    /// Sends the request, and waits for the head of the response. Records a failure for operators.
     async fn exchange(&self, call: &mut OutboundCall) -> Result<Response<Body>, CallError> {
+        self.trace.add_to(&mut call.message.headers);
+        // The calls of apps and actors are counted where they are routed.
+        let server = match &call.destination {
+            CallDestination::Http { host, port, .. } => Some(format!("{host}:{port}")),
+            CallDestination::App(_)
+            | CallDestination::Service(_)
+            | CallDestination::Actor { .. }
+            | CallDestination::Proxy(_) => None,
+        };
+        let IngressContext {
+            stats, namespace, ..
+        } = &self.ingress.context;
+        // The path is left out, because it may contain a key.
+        let watch = server.as_ref().map(|server| {
+            stats.invocation((namespace, INGRESS_APP), server, "", &call.message.headers)
+        });
+
+        let mut response = self.call_destination(call).await;
+        // The error page of a server is not quoted, because it may repeat the path.
+        let of_cluster = response.as_mut().ok().filter(|_| server.is_none());
+        let error_text = error_text::peek(of_cluster).await;
+        let failure = match &response {
+            Ok(response) if !response.status().is_server_error() => None,
+            Ok(response) => Some(failed_response(response.status(), &error_text)),
+            Err(CallError::Unreachable(cause) | CallError::Handshake { detail: cause, .. }) => {
+                Some(cause.clone())
+            }
+            Err(error) => Some(error.to_string()),
+        };
+
+        if let Some(watch) = watch {
+            watch.end(failure.as_ref().map_or(Ok(StatusCode::OK), Err));
+        }
+        *self.last_failure.lock() = failure;
+        response
+    }
+
+    async fn call_destination(&self, call: &mut OutboundCall) -> Result<Response<Body>, CallError> {
         self.check_destination(call)?;
 
         match &call.destination {
@@ -418,7 +493,10 @@ impl RequestOutside {
 
         let sent = server.pool.send(request, ALWAYS_OPEN).await;
         span.set_outcome(&sent);
-        let (head, exchange) = sent.map_err(map_send_error)?.into_parts();
+        let (head, mut exchange) = sent.map_err(map_send_error)?.into_parts();
+        if call.response == ResponseUse::Streamed && streams::announces_events(&head.headers) {
+            exchange.leave_pool();
+        }
         Ok(Response::from_parts(
             head,
             response::stream_body(AppResponse::Http1(exchange)).await,
@@ -437,9 +515,9 @@ impl RequestOutside {
 
         // An error here must not count as a failure of the server, or a load balancer would exclude
         // all its servers.
-        ClientTunnel::begin(request, tunnel::TunnelEntry::Ingress, &self.client.ip)
+        ClientTunnel::begin(request, self.stream_user())
             .map(Some)
-            .map_err(|error| CallError::Refused(error.to_string()))
+            .map_err(|refusal| CallError::Refused(refusal.message.into_owned()))
     }
 
     /// Connects the client to the server's websocket if `response` accepts the upgrade.
@@ -510,6 +588,9 @@ impl RequestOutside {
             // An access list denies the call, or it is a callback. This is a response, not a failed
             // call.
             Err(error) if error.status == StatusCode::FORBIDDEN => Ok(error.into_response()),
+            Err(error) if error.code == ApiCode::Overloaded => {
+                Err(CallError::Refused(error.message.into_owned()))
+            }
             Err(ApiError {
                 message,
                 is_unsent: true,
@@ -726,7 +807,6 @@ impl RequestOutside {
         *request.uri_mut() = Uri::try_from(target).map_err(|_| invalid("the path"))?;
 
         *request.headers_mut() = std::mem::take(&mut message.headers);
-        self.trace.add_to(request.headers_mut());
         if message.content == MessageContent::Absent
             && [Method::POST, Method::PUT, Method::PATCH].contains(request.method())
         {

@@ -12,6 +12,8 @@ use callboard_base::shares::{RequestShares, client_network};
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER};
 use callboard_http::server::{OpenCounter, RequestHandler, ResponseFuture, ServedResponse};
+use callboard_http::streams;
+use callboard_http::trace_context::{SpanContext, TRACEPARENT};
 use callboard_http::tunnel;
 use callboard_ingress_core::fault::FlowFault;
 use callboard_ingress_core::flow::ClientRequest;
@@ -95,7 +97,7 @@ impl IngressServer {
 
         let response = match slot {
             Some(_) => self.respond(request).await,
-            None => overloaded("too many requests are in progress"),
+            None => self.overloaded("too many requests to the ingress are in progress"),
         };
 
         let elapsed = clock::monotonic().saturating_since(started);
@@ -112,7 +114,14 @@ impl IngressServer {
             );
         }
 
+        // A stream has a limit of its own.
+        let slot = slot.filter(|_| !streams::is_event_stream(&response));
         response.map(|body| ServedResponse { body, slot })
+    }
+
+    fn overloaded(&self, reason: &'static str) -> Response<Body> {
+        let problems = self.ingress.context.tasks.problems();
+        ApiError::overloaded(problems, "ingress", reason).into_response()
     }
 }
 
@@ -121,7 +130,12 @@ impl IngressServer {
     async fn respond(&self, mut request: Request<Incoming>) -> Response<Body> {
         // A node that has just started does not know yet what the cluster has deployed.
         if !self.ingress.deployments.wait_until_complete().await {
-            return overloaded("the node does not know all proxies yet");
+            return ApiError::new(
+                ApiCode::Overloaded,
+                "the node does not know all proxies yet",
+            )
+            .retry_after(TRANSIENT_RETRY_AFTER)
+            .into_response();
         }
 
         let Some(host) = normalized_host(request_host(&request)) else {
@@ -165,7 +179,7 @@ impl IngressServer {
                 .try_acquire_in_group(version, &routed.proxy.name, network);
         let client_slot = self.client_shares.try_acquire(version, network);
         let (Some(proxy_slot), Some(client_slot)) = (proxy_slot, client_slot) else {
-            return overloaded("too many requests to this proxy are in progress");
+            return self.overloaded("too many requests to this proxy are in progress");
         };
         let slots = (proxy_slot, client_slot);
 
@@ -183,30 +197,38 @@ impl IngressServer {
         }
 
         let base_path = &routed.entry().identity.base_path;
-        let mut span = prepare_headers(&mut request, &mut outside, &peer, &host, base_path);
+        let (mut span, trace) =
+            prepare_headers(&mut request, &mut outside, &peer, &host, base_path);
+        let stats = &self.ingress.context.stats;
+        let watch = stats.ingress_request(request.method(), base_path, trace);
 
+        let outside = Arc::new(outside);
         let (mut head, body) = request.into_parts();
         let body = Body::incoming(body, head.version, u64::MAX);
         join_cookies(&mut head.headers);
-        let content = match outside
-            .accept_request_body(body, &mut head.headers, &routed)
-            .await
-        {
-            Ok(content) => content,
-            Err(fault) => {
-                span.set_status(fault.status);
-                return fault_response(&routed.entry().refusal(fault));
+        let accepted = outside.accept_request_body(body, &mut head.headers, &routed);
+        let mut response = match accepted.await {
+            Ok(content) => {
+                let client_request = ClientRequest {
+                    message: client_message(head, path, suffix.clone(), content),
+                    client,
+                    path_suffix: suffix,
+                    is_traced: false,
+                };
+                outside.clone().run_flow(&routed, client_request).await
             }
+            Err(fault) => fault_response(&routed.entry().refusal(fault)),
         };
 
-        let client_request = ClientRequest {
-            message: client_message(head, path, suffix.clone(), content),
-            client,
-            path_suffix: suffix,
-            is_traced: false,
-        };
-        let response = Arc::new(outside).run_flow(&routed, client_request).await;
         span.set_status(response.status());
+        watch.end(describe_failure(&response, &outside));
+        // A map that is full leaves the client without the id.
+        let _ = response
+            .headers_mut()
+            .try_insert(TRACEPARENT, trace.to_header());
+        if streams::is_event_stream(&response) {
+            return response;
+        }
 
         response.map(|body| match body.as_full().cloned() {
             Some(whole) if whole.is_empty() => body,
@@ -226,25 +248,38 @@ impl IngressServer {
     }
 }
 
-/// Replaces the connection, trace and forwarding headers of a request, and returns its new span.
+/// Returns why a request has failed, if its response has a status of 5xx.
+fn describe_failure(response: &Response<Body>, outside: &RequestOutside) -> Option<String> {
+    let status = response.status();
+    if !status.is_server_error() {
+        return None;
+    }
+
+    Some(match outside.last_failure.lock().take() {
+        Some(cause) => format!("{status}: {cause}"),
+        None => status.to_string(),
+    })
+}
+
+/// Replaces the connection, trace and forwarding headers of a request. Returns its span for a
+/// collector, and the ids that the headers now have.
 fn prepare_headers(
     request: &mut Request<Incoming>,
     outside: &mut RequestOutside,
     peer: &IngressPeer,
     host: &str,
     base_path: &str,
-) -> Span {
+) -> (Span, SpanContext) {
     // First strip the headers that `Connection` names. Otherwise the client could name headers that
     // the node or a policy adds, and the target would not get them.
     strip_connection_options(request.headers_mut());
 
     let span = spans::begin_request_span(request, base_path);
-    if span.is_recorded() {
-        outside.trace = TraceHeaders::from_headers(request.headers());
-    }
+    let trace = spans::ensure_trace(request.headers_mut());
+    outside.trace = TraceHeaders::from_headers(request.headers());
 
     peer.set_forwarded_headers(request.headers_mut(), host, base_path);
-    span
+    (span, trace)
 }
 
 /// Builds the message that a flow sees for the request of a client.
@@ -289,12 +324,6 @@ fn no_proxy_fault(host: &str, path: &str) -> FlowFault {
         "messaging.adaptors.http.flow.ApplicationNotFound",
         text,
     )
-}
-
-fn overloaded(reason: &'static str) -> Response<Body> {
-    ApiError::new(ApiCode::Overloaded, reason)
-        .retry_after(TRANSIENT_RETRY_AFTER)
-        .into_response()
 }
 
 /// Joins all `Cookie` headers into one.

@@ -1,7 +1,7 @@
 //! Creates the ingress's spans for a trace collector: one for each client request, and one for each
 //! call to a server.
 
-use callboard_http::trace_context::{TRACEPARENT, TRACESTATE};
+use callboard_http::trace_context::{SpanContext, TRACEPARENT, TRACESTATE};
 use callboard_telemetry::traces::span::{Span, SpanKind};
 use http::header::HeaderValue;
 use http::{HeaderMap, Request};
@@ -13,6 +13,17 @@ pub fn begin_request_span<B>(request: &mut Request<B>, base_path: &str) -> Span 
     span.set_attribute("http.request.method", request.method());
     span.set_attribute("url.path", request.uri().path());
     span
+}
+
+/// Returns the span that the headers of a request name. If they name none, they get one that is not
+/// recorded.
+pub fn ensure_trace(headers: &mut HeaderMap) -> SpanContext {
+    SpanContext::from_headers(headers).unwrap_or_else(|| {
+        let context = SpanContext::for_turn(None, None, rand::random);
+        // A map that is full leaves the target without the trace.
+        let _ = headers.try_insert(TRACEPARENT, context.to_header());
+        context
+    })
 }
 
 /// Begins the span of a call. It omits the path, because the proxy's configuration may have put a

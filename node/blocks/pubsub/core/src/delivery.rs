@@ -124,7 +124,7 @@ impl AppVerdict {
             404 => Self::Drop(DropReason::NotFound),
             _ => Self::Failure(
                 FailureKind::Http(status),
-                format!("the app has answered {status}"),
+                callboard_util::human::failed_response(status, body),
             ),
         }
     }

@@ -28,3 +28,4 @@ pub mod dead_letter;
 pub mod delivery;
 pub mod registration;
 pub mod shard;
+pub mod topic_index;

@@ -62,7 +62,7 @@ impl CursorStart {
     /// Computes where the cursor of `group` begins, or returns `None` if it is not registered for
     /// `topic`.
     ///
-    /// `registry` has all groups of the component.
+    /// `registry` has at least the groups of that topic.
     pub fn for_group(
         registry: &[GroupRecord],
         topic: &str,

@@ -15,7 +15,9 @@ use callboard_http::error::{ApiCode, ApiError};
 use callboard_types::TopicKey;
 
 use crate::api::PubsubApi;
-use crate::broker::{DelayedAddress, EventAddress, GroupSeek, SeekTime, TopicEdit, TopicFilter};
+use crate::broker::{
+    DelayedAddress, EventAddress, EventSelection, GroupSeek, SeekTime, TopicEdit, TopicFilter,
+};
 
 /// Lists the topics that match the request, with their consumer groups.
 ///
@@ -58,12 +60,15 @@ pub async fn events(api: &PubsubApi, request: ListEvents) -> Result<EventPage, A
         request.namespace,
         &request.pubsub,
         &request.topic,
-        None,
+        request.retrying.as_deref(),
     )
     .await?;
-
+    let selection = request
+        .retrying
+        .as_deref()
+        .map_or(EventSelection::Kept, EventSelection::Retrying);
     api.broker
-        .events(&topic, None, after, request.limit.0)
+        .events(&topic, selection, after, request.limit.0)
         .await
         .map_err(read_failed)
 }
@@ -109,7 +114,12 @@ pub async fn parked(api: &PubsubApi, request: ListParked) -> Result<EventPage, A
     .await?;
 
     api.broker
-        .events(&topic, Some(&request.group), after, request.limit.0)
+        .events(
+            &topic,
+            EventSelection::Parked(&request.group),
+            after,
+            request.limit.0,
+        )
         .await
         .map_err(read_failed)
 }

@@ -48,5 +48,5 @@ pub use context::BrokerCounts;
 pub use delayed::DelayedAddress;
 pub use delivery::EventReceiver;
 pub use handle::{Broker, FailedPublish};
-pub use operators::{EventAddress, TopicEdit, TopicFilter};
+pub use operators::{EventAddress, EventSelection, TopicEdit, TopicFilter};
 pub use seek::{GroupSeek, SeekTime};

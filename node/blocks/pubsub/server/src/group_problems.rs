@@ -11,10 +11,11 @@ use crate::problems::{EVENTS_PARKED, GROUP_ABSENT, LAG_GROWING};
 
 /// Updates the problems for the partitions that this node owns.
 pub fn update(broker: &Broker, trends: &LagTrends, problems: &NodeProblems) {
-    let topics = broker.owned_topics().topics;
+    let (backlogs, absent_groups) = broker.backlogs();
+    let topics = backlogs.topics;
     problems.set(EVENTS_PARKED, parked_events(&topics));
     problems.set(LAG_GROWING, trends.observe(&topics, clock::wall()));
-    problems.set(GROUP_ABSENT, broker.absent_groups());
+    problems.set(GROUP_ABSENT, absent_groups);
 }
 
 fn parked_events(topics: &[TopicLine]) -> Vec<Problem> {

@@ -350,7 +350,8 @@ impl Subscriber {
         };
         let wants_event = |served: &&ServedSubscription| {
             let subscription = &served.handler.subscription;
-            subscription.pubsub == component.name
+            served.queue.is_some()
+                && subscription.pubsub == component.name
                 && covers(&subscription.topic, topic)
                 && (served.is_healthy || !checks_fail)
         };

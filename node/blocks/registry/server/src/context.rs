@@ -1,10 +1,12 @@
 //! The parts of the node that the registry depends on, and its shared timeouts.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use callboard_base::tasks::Tasks;
 use callboard_cluster_core::meta_peers;
+use callboard_cluster_core::view::ClusterView;
 use callboard_config::AccountsConfig;
 use callboard_machine::meta::PartitionRecord;
 use callboard_network::meta::MetaClient;
@@ -14,6 +16,7 @@ use callboard_raft::Groups;
 use callboard_registry_core::SidecarCaller;
 use callboard_registry_core::enrolled::EnrolledCaller;
 use callboard_types::{GatewayRole, NodeId, PartitionId};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// How long a request waits for a leader, for a replica, or for rows.
@@ -44,6 +47,8 @@ pub struct RegistryContext {
     pub meta: MetaClient,
     /// Sends requests to other nodes.
     pub links: Arc<dyn NodeClient>,
+    /// Which nodes are up. It is set when gossip has started.
+    pub view: OnceLock<watch::Receiver<Arc<ClusterView>>>,
     /// The node's tasks. The registry runs until they stop.
     pub tasks: Tasks,
     /// Cancelled when the node begins to stop.
@@ -69,6 +74,15 @@ pub struct RegistryContext {
 }
 
 impl RegistryContext {
+    /// Returns the nodes that gossip considers down.
+    pub(crate) fn down_nodes(&self) -> BTreeSet<NodeId> {
+        let Some(view) = self.view.get().map(|view| view.borrow().clone()) else {
+            return BTreeSet::new();
+        };
+        let nodes = view.nodes().map(|report| report.node);
+        nodes.filter(|node| !view.is_up(*node)).collect()
+    }
+
     /// Whether names have owners for this node. For an enrolled gateway they always have.
     pub(crate) fn has_name_owners(&self) -> bool {
         self.wants_name_owners

@@ -1,10 +1,12 @@
 //! The duties of the leader of the registry's group: it keeps the leases of instances, counts
 //! failed logins, checks the health of instances that send no heartbeats, and
-//! removes expired instances and service versions that have no instances.
+//! removes expired instances, those of nodes that are down, and service versions that have no
+//! instances.
 //!
 //! Leases and failed logins are in memory only. A leader that is new, was paused or had no quorum
 //! may have missed heartbeats. So it gives every instance a full lease again.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -140,6 +142,8 @@ impl RegistryLeader {
         }
 
         let mut last_check = lease_time();
+        // The nodes that are down, and whose instances are removed.
+        let mut removed_nodes = BTreeSet::new();
         loop {
             clock::next_beat(EXPIRY_INTERVAL).await;
             let now = lease_time();
@@ -149,10 +153,23 @@ impl RegistryLeader {
             let was_paused = now.saturating_sub(last_check) > MAX_SILENCE;
             last_check = now;
 
+            let down = self.context.down_nodes();
+            removed_nodes.retain(|node| down.contains(node));
+            let lost: BTreeSet<NodeId> = match has_quorum && !was_paused {
+                true => &down - &removed_nodes,
+                false => BTreeSet::new(),
+            };
+
             let expired = match &mut *self.duties.lock() {
-                Some(duties) => duties.poll_expired(now, has_quorum, was_paused),
+                Some(duties) => {
+                    // A node registers its instances under its own id.
+                    let ids = lost.iter().map(NodeId::to_string).collect();
+                    duties.leases.end_early(&ids, now);
+                    duties.poll_expired(now, has_quorum, was_paused)
+                }
                 None => return,
             };
+            removed_nodes.extend(lost);
             if expired.is_empty() {
                 continue;
             }

@@ -13,14 +13,17 @@ use callboard_registry_core::v4::sidecar::{
 use callboard_registry_core::{HandlerResponse, RegistryRequest, Tenant};
 use http::StatusCode;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
-use crate::context::RETRY_DELAY;
+use crate::context::{RETRY_DELAY, RegistryContext};
 use crate::names::NameKeeper;
 use crate::requests::RequestRouter;
 
 /// How often the instance is registered again, which is its heartbeat.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
+/// How often a node checks whether it has been away. It wakes at this interval anyway.
+const ABSENCE_CHECK_INTERVAL: Duration = Duration::from_millis(1_200);
+/// How soon after an absence the instance is registered again. Gossip has spread the return by then.
+const RETURN_DELAY: Duration = Duration::from_secs(3);
 /// How long a node that stops waits until its instance is gone.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -64,7 +67,7 @@ pub(crate) struct InstanceKeeper<'a> {
     pub router: &'a RequestRouter,
     pub names: &'a NameKeeper,
     pub kind: OwnInstanceKind,
-    pub shutdown: &'a CancellationToken,
+    pub context: &'a RegistryContext,
 }
 
 impl InstanceKeeper<'_> {
@@ -83,10 +86,12 @@ impl InstanceKeeper<'_> {
             let status = to_status(&state.borrow_and_update());
             let result = tokio::select! {
                 biased;
-                () = self.shutdown.cancelled() => break,
+                () = self.context.shutdown.cancelled() => break,
                 result = self.register(&instance, registered.as_ref(), status) => result,
             };
             let delay = match &result {
+                // The leader may only now see that this node's previous process has ended.
+                Ok(_) if registered.is_none() => RETURN_DELAY,
                 Ok(_) => HEARTBEAT_INTERVAL,
                 Err(delay) => *delay,
             };
@@ -99,13 +104,30 @@ impl InstanceKeeper<'_> {
             };
             tokio::select! {
                 biased;
-                () = self.shutdown.cancelled() => break,
+                () = self.context.shutdown.cancelled() => break,
                 () = changed => {}
                 () = tokio::time::sleep(delay) => {}
+                () = self.has_returned() => {}
             }
         }
 
         self.remove(&instance, registered.as_ref()).await;
+    }
+
+    /// Ends soon after this node was paused, or has found other nodes again. The leader removes the
+    /// instances of a node that seems down, and they must not stay away until the next heartbeat.
+    async fn has_returned(&self) {
+        let mut down = self.context.down_nodes();
+        loop {
+            let began = clock::monotonic();
+            clock::next_beat(ABSENCE_CHECK_INTERVAL).await;
+            let was_paused =
+                clock::monotonic().saturating_since(began) > 2 * ABSENCE_CHECK_INTERVAL;
+            let earlier = std::mem::replace(&mut down, self.context.down_nodes());
+            if was_paused || !earlier.is_subset(&down) {
+                return tokio::time::sleep(RETURN_DELAY).await;
+            }
+        }
     }
 
     /// Removes the instance, if it is registered.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_cluster_core::view::ClusterView;
 use callboard_http::body::Body;
 use callboard_network::peer::PeerHandlers;
 use callboard_registry_core::accounts::guard::client_address;
@@ -67,6 +68,11 @@ pub struct ServiceRegistry {
 }
 
 impl ServiceRegistry {
+    /// Tells the registry which nodes are up. Only the first call has an effect.
+    pub fn connect_gossip(&self, view: watch::Receiver<Arc<ClusterView>>) {
+        self.context.view.get_or_init(|| view);
+    }
+
     /// Starts the registry and its background tasks, which run until the node's tasks stop.
     pub fn start(context: RegistryContext, settings: RegistrySettings) -> Arc<Self> {
         let context = Arc::new(context);
@@ -292,7 +298,7 @@ impl ServiceRegistry {
             router: &self.router,
             names: &self.names,
             kind: instance.kind,
-            shutdown: &self.context.shutdown,
+            context: &self.context,
         }
         .run(instance, state, to_status)
         .await;

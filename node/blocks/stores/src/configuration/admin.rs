@@ -3,22 +3,16 @@
 //! Items are rows of the built-in store, so each node can read and write them. It queries the other
 //! nodes for their stores. Only a node with the Component has the key of an encrypted store, and it
 //! decrypts items only for operators.
-//!
-//! The history of an item is one row in a second bucket (a set of keys that is stored together) of
-//! its store. It has the changes that operators have made. A value that an app has written over the
-//! state API enters the history when an operator replaces it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use callboard_actors::Error;
 use callboard_actors::admin::errors::read_failed;
 use callboard_actors::admin::namespaces::choose_namespace;
 use callboard_actors::api::errors::common_error;
-use callboard_actors::owner::Error as OwnerError;
 use callboard_admin::data::{
-    SettingHistory, SettingLine, SettingPage, SettingStore, SettingStores, SettingVersion,
+    SettingHistory, SettingLine, SettingPage, SettingStore, SettingStores,
 };
 use callboard_admin::requests::{
     DeleteSetting, GetSettingHistory, ListSettingStores, ListSettings, SetSetting,
@@ -28,22 +22,15 @@ use callboard_cluster_core::OperatorRole;
 use callboard_handler::cursor::{decode_cursor, encode_cursor};
 use callboard_handler::texts::preview;
 use callboard_http::error::{ApiCode, ApiError};
-use callboard_machine::partition::{ActorOp, CommandRejection, StateValue, check_actor};
-use callboard_resources::StateComponent;
+use callboard_machine::partition::{ActorOp, StateValue, check_actor};
+use callboard_resources::{StateComponent, StateEncryption};
 use callboard_types::ActorKey;
-use callboard_types::bucket::{HISTORY_BUCKET, StateBucket};
-use callboard_util::human::rfc3339;
 use callboard_util::parse::json::quoted;
 
 use super::context::ConfigurationApi;
 use super::inventory::{DefinedStore, DefinedStoresQuery};
+use crate::item_history::{self, ItemHistory};
 
-/// The maximum number of versions in the history of one item.
-const MAX_HISTORY_VERSIONS: usize = 100;
-/// The maximum total size of the values in the history of one item.
-const MAX_HISTORY_BYTES: usize = 512 << 10;
-/// The maximum number of attempts to write a history that is changed concurrently.
-const MAX_ATTEMPTS: usize = 5;
 /// How many stores are read for one page.
 const MAX_STORES_PER_PAGE: usize = 20;
 
@@ -136,54 +123,25 @@ impl ItemStore {
         self.defined.is_encrypted && self.key_component.is_none()
     }
 
-    /// The bucket of the items, which have no partition key.
+    /// The bucket of the items.
     fn item_bucket(&self) -> ActorKey {
-        self.bucket("")
+        item_history::bucket(&self.defined.namespace, &self.defined.name, "")
     }
 
-    fn bucket(&self, partition_key: &str) -> ActorKey {
-        StateBucket {
-            namespace: self.defined.namespace.clone(),
-            store: self.defined.name.clone(),
-            prefix: String::new(),
-            partition_key: partition_key.to_owned(),
-        }
-        .storage_key()
+    fn encryption(&self) -> Option<&StateEncryption> {
+        self.key_component.as_ref()?.encryption.as_deref()
     }
 
-    /// Encrypts a value, if the store is encrypted.
-    fn seal(&self, plain: Vec<u8>) -> Bytes {
-        match self
-            .key_component
-            .as_ref()
-            .and_then(|store| store.encryption.as_ref())
-        {
-            Some(encryption) => encryption.seal(&plain).into(),
-            None => plain.into(),
-        }
+    fn history<'a>(&'a self, api: &'a ConfigurationApi) -> ItemHistory<'a> {
+        let DefinedStore {
+            namespace, name, ..
+        } = &self.defined;
+        ItemHistory::new(&api.state.actors, namespace, name, self.encryption())
     }
 
-    /// Returns the plaintext of a value, or `None` if this request cannot decrypt it.
-    fn open(&self, stored: &StateValue) -> Option<Bytes> {
-        match self
-            .key_component
-            .as_ref()
-            .and_then(|store| store.encryption.as_ref())
-        {
-            Some(encryption) => encryption.open(&stored.value).ok().map(Bytes::from),
-            None if self.is_locked() => None,
-            None => Some(stored.value.clone()),
-        }
-    }
-
-    /// Returns the text that apps get: a JSON string without its quotes, and anything else as it
-    /// is.
+    /// Returns the text that apps get, or `None` if this request cannot decrypt it.
     fn text(&self, stored: &StateValue) -> Option<String> {
-        let plain = self.open(stored)?;
-        Some(
-            serde_json::from_slice(&plain)
-                .unwrap_or_else(|_| String::from_utf8_lossy(&plain).into_owned()),
-        )
+        item_history::text(self.encryption(), &stored.value).filter(|_| !self.is_locked())
     }
 
     fn setting_line(&self, key: &str, stored: &StateValue) -> SettingLine {
@@ -197,110 +155,6 @@ impl ItemStore {
             value: text.unwrap_or_default(),
             revision: stored.revision,
             ..SettingLine::default()
-        }
-    }
-
-    async fn current_value(
-        &self,
-        api: &ConfigurationApi,
-        key: &str,
-    ) -> Result<Option<String>, Error> {
-        Ok(api
-            .state
-            .actors
-            .state(&self.item_bucket(), key)
-            .await?
-            .and_then(|stored| self.text(&stored)))
-    }
-
-    /// Reads the recorded versions of an item, and the revision of their row.
-    async fn read_history(
-        &self,
-        api: &ConfigurationApi,
-        key: &str,
-    ) -> Result<(Vec<SettingVersion>, Option<u64>), Error> {
-        let row = api
-            .state
-            .actors
-            .state(&self.bucket(HISTORY_BUCKET), key)
-            .await?;
-        let versions = row
-            .as_ref()
-            .and_then(|row| serde_json::from_slice(&self.open(row)?).ok());
-        Ok((versions.unwrap_or_default(), row.map(|row| row.revision)))
-    }
-
-    /// Sets or deletes an item, and then records that in its history. These are two writes, because
-    /// the two rows may be in different partitions.
-    async fn change(
-        &self,
-        api: &ConfigurationApi,
-        key: &str,
-        value: Option<String>,
-    ) -> Result<(), ApiError> {
-        let previous = self.current_value(api, key).await.map_err(read_failed)?;
-
-        let name = key.to_owned();
-        let now = clock::wall();
-        let op = match &value {
-            Some(text) => ActorOp::Upsert {
-                key: name,
-                value: self.seal(quoted(text).into_bytes()),
-                expires_at: None,
-            },
-            None if previous.is_none() => return Err(no_item()),
-            None => ActorOp::Delete { key: name },
-        };
-        let written = Box::pin(api.state.actors.write(&self.item_bucket(), vec![op], now)).await;
-        written.map_err(|error| common_error(&error).unwrap_or_else(|| read_failed(error)))?;
-
-        let version = SettingVersion {
-            value,
-            at: Some(rfc3339(now)),
-        };
-        if let Err(error) = Box::pin(self.record_version(api, key, previous, version)).await {
-            tracing::warn!(
-                key,
-                %error,
-                "a configuration item has changed, but its history lacks the change"
-            );
-        }
-        Ok(())
-    }
-
-    /// Adds `version` to the history of an item, retrying if the history changes concurrently.
-    async fn record_version(
-        &self,
-        api: &ConfigurationApi,
-        key: &str,
-        previous: Option<String>,
-        version: SettingVersion,
-    ) -> Result<(), Error> {
-        let bucket = self.bucket(HISTORY_BUCKET);
-        let mut attempts = 0;
-        loop {
-            attempts += 1;
-            let (recorded, revision) = self.read_history(api, key).await?;
-            let versions = with_version(with_current(recorded, previous.clone()), version.clone());
-            let value = self.seal(serde_json::to_vec(&versions).unwrap_or_default());
-
-            let ops = vec![
-                ActorOp::Expect {
-                    key: key.to_owned(),
-                    revision,
-                },
-                ActorOp::Upsert {
-                    key: key.to_owned(),
-                    value,
-                    expires_at: None,
-                },
-            ];
-            match api.state.actors.write(&bucket, ops, clock::wall()).await {
-                Err(Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected {
-                    ..
-                }))) if attempts < MAX_ATTEMPTS => {}
-                result => return result,
-            }
         }
     }
 }
@@ -430,11 +284,11 @@ pub async fn history(
     )
     .await?;
 
-    let (recorded, _) = store.read_history(api, key).await.map_err(read_failed)?;
-    let versions = with_current(
-        recorded,
-        store.current_value(api, key).await.map_err(read_failed)?,
-    );
+    let versions = store
+        .history(api)
+        .versions(key)
+        .await
+        .map_err(read_failed)?;
     if versions.is_empty() {
         Err(no_item())
     } else {
@@ -446,7 +300,8 @@ pub async fn history(
 ///
 /// # Errors
 ///
-/// The store is ambiguous or cannot be decrypted, the key is invalid, or the write fails.
+/// The store is ambiguous or cannot be decrypted, the key is invalid, the item is not as the
+/// request expects, or the write fails.
 pub async fn set(
     api: &ConfigurationApi,
     request: SetSetting,
@@ -465,7 +320,31 @@ pub async fn set(
         None,
     )
     .await?;
-    store.change(api, key, Some(text)).await
+    let mut ops = Vec::new();
+    if request.if_absent || request.revision.is_some() {
+        let revision = request.revision.filter(|_| !request.if_absent);
+        ops.push(ActorOp::Expect {
+            key: key.to_owned(),
+            revision,
+        });
+    }
+    ops.push(ActorOp::Upsert {
+        key: key.to_owned(),
+        value: item_history::seal(store.encryption(), quoted(&text).into_bytes()),
+        expires_at: None,
+    });
+
+    let written = Box::pin(store.history(api).write(ops, clock::wall())).await;
+    written.map_err(|error| {
+        if !item_history::is_unexpected(&error) {
+            return write_failed(error);
+        }
+        let reason = match request.if_absent {
+            true => "the item exists, and keeps its value",
+            false => "the item has changed since it was read",
+        };
+        ApiError::new(ApiCode::Conflict, reason)
+    })
 }
 
 /// Deletes an item, and records the change in its history.
@@ -482,7 +361,14 @@ pub async fn delete(api: &ConfigurationApi, request: DeleteSetting) -> Result<()
         None,
     )
     .await?;
-    store.change(api, key, None).await
+    let stored = api.state.actors.state(&store.item_bucket(), key).await;
+    stored.map_err(read_failed)?.ok_or_else(no_item)?;
+
+    let ops = vec![ActorOp::Delete {
+        key: key.to_owned(),
+    }];
+    let written = Box::pin(store.history(api).write(ops, clock::wall())).await;
+    written.map_err(write_failed)
 }
 
 /// Returns the stores of running nodes that the request selects, in order. A store is encrypted if
@@ -525,87 +411,10 @@ fn truncate_value(line: SettingLine) -> SettingLine {
     }
 }
 
-/// Adds the current value to the history, if an app has changed it since the last record.
-fn with_current(versions: Vec<SettingVersion>, current: Option<String>) -> Vec<SettingVersion> {
-    let is_recorded = versions.first().and_then(|newest| newest.value.as_ref()) == current.as_ref();
-    if is_recorded {
-        versions
-    } else {
-        with_version(
-            versions,
-            SettingVersion {
-                value: current,
-                at: None,
-            },
-        )
-    }
-}
-
-/// Adds a version to the history, and drops the oldest ones that exceed the limits.
-fn with_version(mut versions: Vec<SettingVersion>, latest: SettingVersion) -> Vec<SettingVersion> {
-    versions.insert(0, latest);
-
-    let mut bytes = 0;
-    let mut retained: usize = 0;
-    for version in versions.iter().take(MAX_HISTORY_VERSIONS) {
-        bytes += version.value.as_ref().map_or(0, String::len);
-        if bytes > MAX_HISTORY_BYTES {
-            break;
-        }
-        retained += 1;
-    }
-
-    // The latest version stays, however large it is.
-    versions.truncate(retained.max(1));
-    versions
+fn write_failed(error: Error) -> ApiError {
+    common_error(&error).unwrap_or_else(|| read_failed(error))
 }
 
 fn no_item() -> ApiError {
     ApiError::new(ApiCode::NotFound, "the store has no item with that key")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn version(text: &str) -> SettingVersion {
-        SettingVersion {
-            value: Some(text.to_owned()),
-            at: Some("noon".to_owned()),
-        }
-    }
-
-    #[test]
-    fn a_history_shows_what_an_app_has_changed() {
-        let of_app = |value: Option<&str>| SettingVersion {
-            value: value.map(str::to_owned),
-            at: None,
-        };
-        assert!(with_current(Vec::new(), None).is_empty());
-        assert_eq!(
-            with_current(vec![version("1")], Some("1".to_owned())),
-            [version("1")]
-        );
-        assert_eq!(
-            with_current(vec![version("1")], Some("2".to_owned())),
-            [of_app(Some("2")), version("1")]
-        );
-        assert_eq!(
-            with_current(vec![version("1")], None),
-            [of_app(None), version("1")]
-        );
-    }
-
-    #[test]
-    fn a_history_is_short_in_number_and_in_bytes() {
-        assert_eq!(
-            with_version(vec![version("1"); MAX_HISTORY_VERSIONS], version("2")).len(),
-            MAX_HISTORY_VERSIONS
-        );
-        let half = version(&"x".repeat(MAX_HISTORY_BYTES / 2));
-        assert_eq!(
-            with_version(vec![half.clone(), half], version("2")).len(),
-            2
-        );
-    }
 }

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use callboard_app::{AppChannel, path};
 use callboard_base::clock;
+use callboard_base::held::{BodyOrigin, HeldMemory};
 use callboard_base::tasks::TaskKind;
 use callboard_handler::NodePhase;
 use callboard_http::body::Body;
@@ -198,7 +199,7 @@ async fn read_page(
             &RequestMetadata::new(),
         )
         .await;
-        result.map(|values| (values, false))
+        result.map(|values| (values.items, false))
     };
     let (values, has_more) = values.map_err(|error| {
         if error.code == ApiCode::StateBulkGet {
@@ -276,6 +277,7 @@ pub struct ConfigurationWatch {
     pub id: String,
     store: String,
     keys: Vec<String>,
+    _memory_of_keys: HeldMemory,
     /// The etags of the items that the app knows. Their values are not kept.
     known_etags: BTreeMap<String, String>,
     /// The last key that has been compared, or `None` if the next comparison begins with the first
@@ -302,7 +304,14 @@ impl ConfigurationWatch {
         let component = find_store(api, &store)?;
         let id = uuid::Uuid::new_v4().to_string();
         let started_at = clock::monotonic();
+        let key_bytes = keys
+            .iter()
+            .map(|key| (key.len() + size_of::<String>()) as u64)
+            .sum();
+        let memory =
+            HeldMemory::for_body(BodyOrigin::Own, key_bytes).map_err(ApiError::no_memory)?;
         let mut watch = Self {
+            _memory_of_keys: memory,
             api: api.clone(),
             id,
             store,

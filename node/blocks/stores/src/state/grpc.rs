@@ -80,9 +80,10 @@ async fn get_bulk(
         metadata,
     } = request;
 
-    let items = operations::get_bulk(api, &store_name, keys, parallelism.into(), &metadata).await?;
+    let values =
+        operations::get_bulk(api, &store_name, keys, parallelism.into(), &metadata).await?;
     Ok(GetBulkStateResponse {
-        items: items.into_iter().map(bulk_state_item).collect(),
+        items: values.items.into_iter().map(bulk_state_item).collect(),
     })
 }
 

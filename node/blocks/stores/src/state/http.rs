@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::context::StateApi;
-use super::operations::{self, BulkItem, FoundValue, RequestMetadata};
+use super::operations::{self, BulkItem, BulkValues, FoundValue, RequestMetadata};
 use super::route::{StateCall, StateRoute};
 
 pub mod items;
@@ -71,7 +71,7 @@ async fn try_handle(
                 parallelism,
                 metadata,
             } = items::parse_bulk_get(&body).map_err(ApiError::malformed)?;
-            let items = operations::get_bulk(
+            let BulkValues { items, room: _room } = operations::get_bulk(
                 api,
                 &store,
                 keys,

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use callboard_actors::Error;
 use callboard_actors::api::expiry;
 use callboard_base::clock;
+use callboard_base::held::{ResponseRoom, SMALL_RESPONSE};
 use callboard_handler::large_requests::reserve_metadata_copies;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::limits;
@@ -32,16 +33,18 @@ use callboard_proto::dapr::runtime::TransactionalStateOperation;
 use callboard_resources::StateComponent;
 use callboard_types::ActorKey;
 use callboard_types::bucket::{BY_KEY_MARK, PartitionBy, is_reserved};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use http::request::Parts;
 
 use super::context::StateApi;
 use crate::bucket::bucket_key_unchecked;
+use crate::item_history::ItemHistory;
 use crate::metrics::ComponentKind;
 use changes::{StateChange, StateChanges};
 use errors::StoreOperation;
 use outbox::OutboxEvents;
 pub use outbox::StateValueForm;
+
 use partition_keys::BucketSelector;
 
 /// The metadata of a request.
@@ -56,6 +59,14 @@ const MAX_CONCURRENT_READS: usize = 10;
 const MAX_CONCURRENT_WRITES: usize = 64;
 /// The maximum total size of the values in one response.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
+
+/// The result of a bulk read.
+pub struct BulkValues {
+    /// One for each key of the request, in the same order.
+    pub items: Vec<BulkItem>,
+    /// The memory of large values. Keep it until the response is encoded.
+    pub room: Option<ResponseRoom>,
+}
 
 /// A stored value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,7 +144,7 @@ pub async fn get_bulk(
     keys: Vec<String>,
     parallelism: i64,
     metadata: &RequestMetadata,
-) -> Result<Vec<BulkItem>, ApiError> {
+) -> Result<BulkValues, ApiError> {
     let store = &errors::find_store(api, store)?;
 
     let started_at = clock::monotonic();
@@ -153,7 +164,7 @@ async fn read_bulk(
     keys: Vec<String>,
     parallelism: i64,
     metadata: &RequestMetadata,
-) -> Result<Vec<BulkItem>, ApiError> {
+) -> Result<BulkValues, ApiError> {
     for key in &keys {
         errors::check_key(store, key)?;
     }
@@ -188,10 +199,30 @@ async fn read_bulk(
 
     let mut results = Vec::with_capacity(keys.len());
     let mut bytes = 0;
-    for keys in keys.chunks(concurrency) {
-        for value in join_all(keys.iter().map(&read_key)).await {
-            let value = value?;
-            bytes += value.as_ref().map_or(0, |value| value.value.len());
+    let mut room = None;
+    let size = |value: &Option<StateValue>| value.as_ref().map_or(0, |value| value.value.len());
+    for chunk in keys.chunks(concurrency) {
+        let read_chunk = || try_join_all(chunk.iter().map(&read_key));
+        let mut values = read_chunk().await?;
+
+        let total = bytes + values.iter().map(size).sum::<usize>();
+        if room.is_none() && total >= SMALL_RESPONSE {
+            let per_key = total / (results.len() + chunk.len());
+            let expected = (per_key * keys.len()).min(MAX_RESPONSE_BYTES) as u64;
+            room = ResponseRoom::try_reserve(expected);
+            if room.is_none() {
+                // A request that waits must hold no large values.
+                drop(values);
+                room = Some(ResponseRoom::wait_for(expected).await);
+                values = read_chunk().await?;
+            }
+        }
+        if let Some(room) = &mut room {
+            room.grow_to(total.min(MAX_RESPONSE_BYTES) as u64);
+        }
+
+        for value in values {
+            bytes += size(&value);
             results.push(if bytes > MAX_RESPONSE_BYTES {
                 left_out()
             } else {
@@ -213,11 +244,13 @@ async fn read_bulk(
     }
 
     results.resize_with(keys.len(), left_out);
-    Ok(keys
-        .into_iter()
-        .zip(results)
-        .map(|(key, result)| BulkItem { key, result })
-        .collect())
+    let items = keys.into_iter().zip(results);
+    Ok(BulkValues {
+        items: items
+            .map(|(key, result)| BulkItem { key, result })
+            .collect(),
+        room,
+    })
 }
 
 /// Reads one page of a store's values: those after the key `after`, in key order. Also returns
@@ -459,7 +492,15 @@ async fn write(
         Box::pin(layout::mark_by_key(api, store, operation)).await?;
     }
 
-    let commit = async |(bucket, ops): (ActorKey, _)| api.actors.write(&bucket, ops, now).await;
+    let has_history = store.is_configuration() && api.node.config.enrolled_role().is_none();
+    let history = has_history.then(|| {
+        let (namespace, encryption) = (api.actors.namespace(), store.encryption.as_deref());
+        ItemHistory::new(&api.actors, namespace, &store.name, encryption)
+    });
+    let commit = async |(bucket, ops): (ActorKey, _)| match &history {
+        Some(history) if bucket == *history.items() => Box::pin(history.write(ops, now)).await,
+        Some(_) | None => api.actors.write(&bucket, ops, now).await,
+    };
     let mut commands = commands.into_iter().peekable();
     while commands.peek().is_some() {
         for written in join_all(commands.by_ref().take(MAX_CONCURRENT_WRITES).map(&commit)).await {

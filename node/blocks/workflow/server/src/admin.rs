@@ -13,13 +13,14 @@
 //!   times      parses the times in requests
 //! ```
 
+use crate::Workflows;
 use bytes::Bytes;
 use callboard_actors::admin::namespaces::choose_namespace;
 use callboard_admin::requests::{
     GetWorkflow, GetWorkflowPayload, PurgeWorkflow, RaiseWorkflowEvent, ResumeWorkflow,
     RunWorkflow, SuspendWorkflow, TerminateWorkflow,
 };
-use callboard_admin::workflows::{WorkflowAddress, WorkflowDetails};
+use callboard_admin::workflows::{WorkflowAddress, WorkflowDetails, WorkflowPhase};
 use callboard_base::clock;
 use callboard_handler::cursor::invalid_cursor;
 use callboard_handler::errors::try_later;
@@ -195,7 +196,7 @@ pub async fn resume(
 ///
 /// # Errors
 ///
-/// A parameter is invalid, the instance does not exist, or its owner does not respond.
+/// A parameter is invalid, the instance does not exist or has ended, or its owner does not respond.
 pub async fn terminate(
     api: &WorkflowApi,
     request: TerminateWorkflow,
@@ -203,11 +204,31 @@ pub async fn terminate(
 ) -> Result<(), ApiError> {
     let key = instance_key(api, request.namespace, request.app, request.id)?;
     let output = json_payload(output)?;
-    api.workflows
-        .for_operator()
-        .terminate(&key, output, TreeReach::Recursive, Insistence::Forced)
+    check_not_ended(api, &key).await?;
+
+    let workflows = api.workflows.for_operator();
+    match terminate_tree(&workflows, &key, output)
         .await
-        .map_err(api_error)
+        .map_err(api_error)?
+    {
+        Some(phase) => Err(has_ended(phase)),
+        None => Ok(()),
+    }
+}
+
+/// Terminates an instance and its children. If it has ended in another way a moment earlier,
+/// returns how.
+async fn terminate_tree(
+    workflows: &Workflows,
+    key: &InstanceKey,
+    output: Option<String>,
+) -> Result<Option<WorkflowPhase>, Error> {
+    workflows
+        .terminate(key, output, TreeReach::Recursive, Insistence::Forced)
+        .await?;
+    let state = workflows.get(key, Payloads::Without).await?;
+    let phase = state.map(|state| timeline::phase(state.workflow_status()));
+    Ok(phase.filter(|phase| matches!(phase, WorkflowPhase::Completed | WorkflowPhase::Failed)))
 }
 
 /// Deletes an instance and its children.
@@ -281,12 +302,16 @@ async fn check_not_ended(api: &WorkflowApi, key: &InstanceKey) -> Result<(), Api
 
     let status = state.map(|state| timeline::phase(state.workflow_status()));
     match status.filter(|status| status.has_ended()) {
-        Some(status) => Err(ApiError::new(
-            ApiCode::Conflict,
-            format!("the instance has ended as {}", status.name()),
-        )),
+        Some(status) => Err(has_ended(status)),
         None => Ok(()),
     }
+}
+
+fn has_ended(phase: WorkflowPhase) -> ApiError {
+    ApiError::new(
+        ApiCode::Conflict,
+        format!("the instance has ended as {}", phase.name()),
+    )
 }
 
 /// Checks that a body is JSON, and returns `None` if it is blank.

@@ -34,6 +34,9 @@ pub struct DeployedProxyRow {
     pub environment: String,
     /// The base paths of its endpoints.
     pub paths: Vec<String>,
+    /// The target of a route. Of a URL, only the origin is shown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
     /// The reason why the bundle is not served, if any.
     pub error: Option<String>,
 }

@@ -37,6 +37,7 @@ use super::console;
 use super::route::AdminPath;
 use crate::apis::DaprApis;
 use crate::context::NodeContext;
+use crate::past_events;
 
 mod apps;
 mod clock;
@@ -120,6 +121,7 @@ fn dispatch<'a>(
 
     match call.route {
         AdminRoute::GetStatus => call.run(node, operate::status),
+        AdminRoute::AcknowledgeProblems => call.run(node, past_events::acknowledge),
         AdminRoute::ListNodes => call.run(node, operate::nodes),
         AdminRoute::ListPartitions => call.run(node, operate::partitions),
         AdminRoute::ListMoves => call.run(node, operate::moves),

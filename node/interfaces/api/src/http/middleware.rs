@@ -24,6 +24,7 @@ use callboard_http::error::{ApiCode, text};
 use callboard_http::observed::ReadFrame;
 use callboard_http::server::{ConnectionTransport, OpenGuard, ResponseFuture, ServedResponse};
 use callboard_http::sites::{CrossSiteLinks, SiteRules};
+use callboard_http::streams;
 use callboard_http::trace_context;
 use callboard_http::trace_context::TraceContext;
 use callboard_invoke::target::{self, RequestedTarget};
@@ -378,6 +379,9 @@ impl ApiExchange {
         if let Some(trace) = trace {
             trace.add_to_response(response.headers_mut());
         }
+
+        // A stream has a limit of its own.
+        let slot = slot.filter(|_| !streams::is_event_stream(&response));
 
         record.status = response.status();
         record.code = response.extensions().get::<ApiCode>().copied();

@@ -132,6 +132,7 @@ async fn load(
     for (done, (name, config)) in inventory.configs.into_iter().enumerate() {
         let label = group_labels(&name.group).pop_first();
         let request = SetKieValue {
+            revision: None,
             domain: Some(name.namespace.clone()),
             project: None,
             key: name.data_id.clone(),

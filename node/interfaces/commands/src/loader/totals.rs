@@ -4,6 +4,8 @@ use std::fmt::{self, Display};
 use std::io::{self, Write};
 
 use callboard_actors::protocol::{ImportCounts, ImportedRows};
+use callboard_types::bucket::{HISTORY_BUCKET, REPEATED_FIRINGS_STORE, StateBucket};
+use callboard_types::is_topic_namespace;
 use callboard_types::{ActorKey, bucket};
 
 use crate::table;
@@ -21,8 +23,11 @@ pub struct LoadTotals {
 impl LoadTotals {
     /// Counts the rows of an actor, or of a bucket of state store keys.
     pub fn count(&mut self, actor: &ActorKey, rows: ImportedRows) {
-        // A companion key holds internal rows that go with an actor, which the user does not count.
-        if actor.is_companion() {
+        // Users do not count the node's own rows, such as idempotency keys and histories.
+        let is_own_bucket = StateBucket::from_storage_key(actor).is_some_and(|found| {
+            found.store == REPEATED_FIRINGS_STORE || found.partition_key == HISTORY_BUCKET
+        });
+        if is_topic_namespace(&actor.namespace) || is_own_bucket {
             return;
         }
         if bucket::is_bucket_namespace(&actor.namespace) {

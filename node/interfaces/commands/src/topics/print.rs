@@ -43,8 +43,23 @@ const KEPT_COLUMN_COUNT: usize = 4;
 const DELAYED_TOPIC_COLUMNS: [&str; 5] = ["NAMESPACE", "PUBSUB", "TOPIC", "DELAYED", "NEXT DUE"];
 const DELAYED_EVENT_COLUMNS: [&str; 4] = ["EVENT", "DUE", "KEY", "BYTES"];
 
-pub(super) fn event_columns(is_parked: bool, is_delayed: bool) -> &'static [&'static str] {
-    if is_delayed {
+const RETRIED_EVENT_COLUMNS: [&str; 6] = [
+    "EVENT",
+    "PUBLISHED",
+    "KEY",
+    "BYTES",
+    "ATTEMPTS",
+    "NEXT ATTEMPT",
+];
+
+pub(super) fn event_columns(
+    is_parked: bool,
+    is_delayed: bool,
+    is_retried: bool,
+) -> &'static [&'static str] {
+    if is_retried {
+        &RETRIED_EVENT_COLUMNS[..]
+    } else if is_delayed {
         &DELAYED_EVENT_COLUMNS[..]
     } else if is_parked {
         &EVENT_COLUMNS[..PARKED_COLUMN_COUNT]
@@ -164,7 +179,7 @@ pub(super) fn print_events(
             key.unwrap_or_default(),
             size.to_string(),
             attempts.to_string(),
-            reason,
+            line.retry_at.clone().unwrap_or(reason),
         ];
         if let Some(letter) = line.dead_letter.clone() {
             row.extend([

@@ -32,8 +32,7 @@ const MAX_DIRECT_LINKS: usize = 6;
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let query = &visit.query;
     let namespace = query.get("namespace");
-    let actor_type = query.get("type");
-    let prefix = query.get("q");
+    let (actor_type, prefix) = searched_names(visit);
 
     let stored_request = ListActors {
         namespace: non_empty(namespace),
@@ -118,6 +117,14 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .and(direct_links(visit, &hosted_types));
     page.with(panel("stored", "Stored").class("panel half").body(stored))
         .with(active_panel.body(render_result(&active, |active| active_table(visit, active))))
+}
+
+/// Returns the type and the start of the id that the user searches for. An id has no slash, so the
+/// search text may name both, as in `Cart/bob`.
+fn searched_names(visit: &PageVisit) -> (&str, &str) {
+    let text = visit.query.get("q");
+    text.split_once('/')
+        .unwrap_or((visit.query.get("type"), text))
 }
 
 fn search_form(namespace: &str, actor_type: &str, prefix: &str) -> Markup {
@@ -216,8 +223,7 @@ fn stored_table(visit: &PageVisit, stored: &StoredActorPage) -> Markup {
 /// Every actor exists, even if it has never been called, so any id leads to a page.
 fn direct_links(visit: &PageVisit, hosted_types: &BTreeSet<&str>) -> Markup {
     let namespace = visit.query.get("namespace");
-    let actor_type = visit.query.get("type");
-    let id = visit.query.get("q");
+    let (actor_type, id) = searched_names(visit);
 
     let types: Vec<&str> = if actor_type.is_empty() {
         hosted_types

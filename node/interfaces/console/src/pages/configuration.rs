@@ -99,8 +99,12 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
 }
 
 fn add_item_form(visit: &PageVisit, store: &str, namespace: &str) -> Markup {
+    let request = SetSetting {
+        if_absent: true,
+        ..Default::default()
+    };
     visit
-        .form(&SetSetting::default(), "Save")
+        .form(&request, "Save")
         .field("key", "Key", "", "")
         .required()
         .field("store", "Store", store, "")
@@ -113,8 +117,12 @@ fn add_item_form(visit: &PageVisit, store: &str, namespace: &str) -> Markup {
 }
 
 fn add_kie_item_form(visit: &PageVisit) -> Markup {
+    let request = SetKieValue {
+        if_absent: true,
+        ..Default::default()
+    };
     visit
-        .form(&SetKieValue::default(), "Save")
+        .form(&request, "Save")
         .field("key", "Key", "", "")
         .required()
         .field("labels", "Labels", "", "app=shop,environment=test")
@@ -178,11 +186,6 @@ async fn fetch_store_item(visit: &PageVisit, key: &str) -> ViewedItem {
         store: store(),
         key: key.to_owned(),
     };
-    let save = SetSetting {
-        namespace: namespace(),
-        store: store(),
-        key: key.to_owned(),
-    };
     let delete = DeleteSetting {
         namespace: namespace(),
         store: store(),
@@ -190,6 +193,14 @@ async fn fetch_store_item(visit: &PageVisit, key: &str) -> ViewedItem {
     };
 
     let (items, history) = join(visit.request(items), visit.request(history)).await;
+    let revision = viewed_line(visit, &items).map(|item| item.revision);
+    let save = SetSetting {
+        namespace: namespace(),
+        store: store(),
+        key: key.to_owned(),
+        revision,
+        if_absent: revision.is_none(),
+    };
     ViewedItem {
         items,
         history,
@@ -214,13 +225,6 @@ async fn fetch_kie_item(visit: &PageVisit, key: &str) -> ViewedItem {
         labels: labels(),
         key: key.to_owned(),
     };
-    let save = SetKieValue {
-        domain: domain(),
-        project: project(),
-        labels: labels(),
-        key: key.to_owned(),
-        ..SetKieValue::default()
-    };
     let delete = DeleteKieValue {
         domain: domain(),
         project: project(),
@@ -229,6 +233,16 @@ async fn fetch_kie_item(visit: &PageVisit, key: &str) -> ViewedItem {
     };
 
     let (items, history) = join(visit.request(items), visit.request(history)).await;
+    let revision = viewed_line(visit, &items).map(|item| item.revision);
+    let save = SetKieValue {
+        domain: domain(),
+        project: project(),
+        labels: labels(),
+        key: key.to_owned(),
+        value_type: None,
+        revision,
+        if_absent: revision.is_none(),
+    };
     ViewedItem {
         items,
         history,
@@ -239,9 +253,18 @@ async fn fetch_kie_item(visit: &PageVisit, key: &str) -> ViewedItem {
     }
 }
 
+/// Finds the item that the page is about among those with its key.
+fn viewed_line<'a>(
+    visit: &PageVisit,
+    items: &'a ApiResult<SettingPage>,
+) -> Option<&'a SettingLine> {
+    let [key, labels] = ["key", "labels"].map(|name| visit.query.get(name));
+    let mut lines = items.iter().flat_map(|page| &page.items);
+    lines.find(|item| item.key == key && item.labels == labels)
+}
+
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let key = visit.query.get("key");
-    let labels = visit.query.get("labels");
 
     let ViewedItem {
         items,
@@ -253,10 +276,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     } else {
         fetch_store_item(visit, key).await
     };
-    let item = items
-        .iter()
-        .flat_map(|page| &page.items)
-        .find(|item| item.key == key && item.labels == labels);
+    let item = viewed_line(visit, &items);
 
     let editor = |text: &str| save.text_area("New value", text, "").primary();
     let value = render_result(&items, |_| match item {

@@ -1,10 +1,11 @@
 //! The console's start page: the health of the cluster in one sentence, and advice on any problems.
 
+use crate::forms::non_empty;
 use callboard_admin::calls::RunningCalls;
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ListedNode, ListedNodeState, ListedProblem, StatusAnswer};
 use callboard_admin::parameters::PageLimit;
-use callboard_admin::requests::{GetStats, GetStatus, ListCalls, ListNodes};
+use callboard_admin::requests::{AcknowledgeProblems, GetStats, GetStatus, ListCalls, ListNodes};
 use callboard_admin::stats::{CallFigures, ClusterStats};
 use callboard_base::clock;
 use callboard_util::human::{self, pluralize};
@@ -82,7 +83,10 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .as_ref()
         .ok()
         .and_then(|stats| failing_calls_notice(&stats.total));
-    let notices = render_result(&status, verdict).and(failing.unwrap_or_default());
+    let notices = render_result(&status, |status| {
+        verdict(status, |problem| acknowledge_form(visit, problem))
+    })
+    .and(failing.unwrap_or_default());
     let summary = status
         .as_ref()
         .map(|status| summary(status, listed_nodes, calls.as_ref().ok()))
@@ -119,7 +123,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
 }
 
 /// Renders the list of problems under a headline about the worst one.
-fn verdict(status: &StatusAnswer) -> Markup {
+fn verdict(status: &StatusAnswer, button: impl Fn(&ListedProblem) -> Markup) -> Markup {
     let Some(worst) = status.problems.first() else {
         return healthy_notice(status);
     };
@@ -133,11 +137,15 @@ fn verdict(status: &StatusAnswer) -> Markup {
         Tone::Warn
     };
 
-    let items = status.problems.iter().map(problem_item).chain(details);
+    let items = status
+        .problems
+        .iter()
+        .map(|problem| problem_text(problem).and(button(problem)).within("item"))
+        .chain(details);
     notice(tone, sentence, items.collect())
 }
 
-fn problem_item(problem: &ListedProblem) -> Markup {
+fn problem_text(problem: &ListedProblem) -> Markup {
     let description = words::sentence(&problem.what);
     let advice = words::sentence(&problem.advice);
     let since = words::format_relative(&problem.since, clock::wall().as_micros() / 1_000);
@@ -147,10 +155,19 @@ fn problem_item(problem: &ListedProblem) -> Markup {
         String::new()
     };
 
-    inline(
-        "item",
-        format!("{description} {advice} First seen {since}{count}."),
-    )
+    plain(format!("{description} {advice} First seen {since}{count}."))
+}
+
+/// Renders the button that takes a past event off the list. A condition has none.
+fn acknowledge_form(visit: &PageVisit, problem: &ListedProblem) -> Markup {
+    let request = AcknowledgeProblems {
+        kind: problem.kind.clone(),
+        subject: non_empty(&problem.subject),
+    };
+    visit
+        .form(&request, "Acknowledge")
+        .only_if(problem.count > 0)
+        .into_markup()
 }
 
 fn healthy_notice(status: &StatusAnswer) -> Markup {
@@ -309,7 +326,7 @@ mod tests {
             ..StatusAnswer::default()
         };
         assert!(
-            verdict(&status)
+            verdict(&status, |_| Markup::default())
                 .to_string()
                 .contains("All is well: 3 nodes are up, and 1 may fail.")
         );
@@ -324,7 +341,7 @@ mod tests {
                 ..ListedProblem::default()
             };
             status.problems.insert(0, problem);
-            let shown = verdict(&status).to_string();
+            let shown = verdict(&status, |_| Markup::default()).to_string();
             assert!(
                 shown.contains(headline) && !shown.contains("All is well"),
                 "{shown}"

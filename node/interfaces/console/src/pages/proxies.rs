@@ -37,9 +37,8 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
 }
 
 fn proxy_table(response: &ProxiesAnswer) -> Markup {
-    let mut table = DataTable::new(&["Name", "Base paths", ">Revision", "*State", ">"]);
+    let mut table = DataTable::new(&["Name", "Base paths", "Target", ">Revision", "*State", ">"]);
     for proxy in &response.proxies {
-        let is_proxy = proxy.kind == "proxy";
         let (kind, revision) = match proxy.kind.as_str() {
             "route" => ("route", dash()),
             "sharedflow" => ("shared flow", plain(proxy.revision)),
@@ -57,9 +56,13 @@ fn proxy_table(response: &ProxiesAnswer) -> Markup {
             } else {
                 inline("mono", proxy.paths.join(", "))
             },
+            proxy
+                .target
+                .as_ref()
+                .map_or_else(dash, |target| inline("mono", target)),
             revision,
             state,
-            if is_proxy && !proxy.paths.is_empty() {
+            if proxy.kind != "sharedflow" && !proxy.paths.is_empty() {
                 link("button", "Trace", trace)
             } else {
                 Markup::default()
@@ -84,13 +87,10 @@ pub fn page(visit: &PageVisit) -> ConsolePage {
         .form(&request, "Trace the next request")
         .primary()
         .with_output();
-    let hint = "press the button, then send a request to the proxy within 30 seconds";
+    let hint = "press the button, then send it a request within 30 seconds";
 
     ConsolePage::new("proxy", "/proxies", name)
-        .lead(
-            "What each step of the proxy reads, writes and decides. The values of secrets are \
-             hidden.",
-        )
+        .lead("What each step reads, writes and decides. The values of secrets are hidden.")
         .with(panel("trace", "Trace").hint(hint).body(form.into_markup()))
 }
 

@@ -21,10 +21,11 @@ use viewed::ViewedTopic;
 use super::parts::{MAX_CELL_CHARS, PAGE_ROWS, render_result};
 use crate::forms::non_empty;
 use crate::view::{
-    ConsolePage, DataTable, Markup, Tone, code, dash, facts, inline, link, panel, plain,
+    ConsolePage, DataTable, Markup, Tone, code, dash, empty, facts, inline, link, panel, plain,
 };
 use crate::visit::{PageVisit, relative_time};
 use crate::words;
+use http::StatusCode;
 
 pub use list::list_page;
 
@@ -41,11 +42,12 @@ macro_rules! about {
 }
 
 /// Builds the page of one topic. It lists the parked events of the group in the `group` parameter,
-/// or the topic's stored events if there is no such parameter.
+/// the events that the group in `retrying` will try again, or else the topic's stored events.
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let topic = ViewedTopic::from_query(visit);
     let name = topic.name;
     let group = visit.query.get("group");
+    let retrying = visit.query.get("retrying");
     let after = visit.query.non_empty("after");
 
     let list = ListTopics {
@@ -59,6 +61,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             topic,
             ListEvents {
                 delayed: false,
+                retrying: non_empty(retrying),
                 limit: PAGE_ROWS,
                 after
             }
@@ -88,6 +91,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             topic,
             ListEvents {
                 delayed: true,
+                retrying: None,
                 limit: PAGE_ROWS,
                 after
             }
@@ -97,7 +101,16 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         None
     };
 
-    let events_panel = if group.is_empty() {
+    let events_panel = if !retrying.is_empty() {
+        let failures = link(
+            "",
+            "Show the failed attempts",
+            "/traces?only=failed".to_owned(),
+        );
+        panel("retrying", "Events that are retried")
+            .hint(format!("by the group {retrying}"))
+            .tools(failures)
+    } else if group.is_empty() {
         let can_send_back = events.as_ref().is_ok_and(has_dead_letters);
         panel("events", "Kept events").tools(topic_actions(visit, &topic, can_send_back))
     } else {
@@ -313,7 +326,17 @@ fn event_table(
     ];
     // Only failed events need the last three columns. The rows below always have all cells, because
     // a table leaves out those that have no column.
-    let mut table = DataTable::new(if group.is_empty() && !has_dead_letters(page) {
+    let has_retries = page.events.iter().any(|line| line.retry_at.is_some());
+    let mut table = DataTable::new(if has_retries {
+        &[
+            "Event",
+            "Published",
+            "Key",
+            ">Size",
+            ">Attempts",
+            "Next attempt",
+        ]
+    } else if group.is_empty() && !has_dead_letters(page) {
         &columns[..4]
     } else {
         &columns[..]
@@ -328,7 +351,9 @@ fn event_table(
             }),
             plain(human::size(line.size)),
             plain(human::count(line.attempts)),
-            failure_cell(line),
+            line.retry_at
+                .as_deref()
+                .map_or_else(|| failure_cell(line), relative_time),
             if group.is_empty() {
                 dead_letter_action(visit, topic, line)
             } else {
@@ -364,6 +389,13 @@ pub async fn event_page(visit: &PageVisit) -> ConsolePage {
         back
     };
 
+    let body = match &event {
+        Err(refusal) if refusal.status == StatusCode::NOT_FOUND && !group.is_empty() => empty(
+            "This event is not parked",
+            "It may have been delivered again, or deleted.",
+        ),
+        Ok(_) | Err(_) => render_result(&event, event_details),
+    };
     ConsolePage::new(
         "event",
         "/topics",
@@ -371,8 +403,8 @@ pub async fn event_page(visit: &PageVisit) -> ConsolePage {
     )
     .lead(format!("Of the topic {}.", visit.query.get("topic")))
     .tools(tools)
-    .without_refresh()
-    .with(panel("event", "").body(render_result(&event, event_details)))
+    .refreshing_if(!group.is_empty())
+    .with(panel("event", "").body(body))
 }
 
 fn event_details(event: &EventContent) -> Markup {

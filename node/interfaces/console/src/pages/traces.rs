@@ -19,7 +19,8 @@ use super::cluster::COLOUR_COUNT;
 use super::parts::{MAX_CELL_CHARS, namespace_label, render_result, unresponsive_notice};
 use crate::drawings::bar;
 use crate::view::{
-    ConsolePage, DataTable, Markup, Tone, badge, empty, facts, inline, link, panel, plain, tabs,
+    ActionForm, ConsolePage, DataTable, Markup, Tone, badge, empty, facts, inline, link, panel,
+    plain, tabs,
 };
 use crate::visit::{PageVisit, relative_time, url};
 
@@ -65,6 +66,19 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
                 .as_ref()
                 .map(|calls| unresponsive_notice(&calls.silent))
                 .unwrap_or_default(),
+        )
+        .with(
+            panel("filter", "").body(
+                ActionForm::filter("/trace", Vec::new(), "Open")
+                    .field(
+                        "id",
+                        "Trace id, or a traceparent",
+                        "",
+                        "from the header of a response",
+                    )
+                    .required()
+                    .into_markup(),
+            ),
         )
         .with(panel("traces", "").body(render_result(&calls, call_table)))
 }
@@ -155,7 +169,6 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
         .collect();
     let table = step_table(&steps, &colour_order, total_ms);
 
-    let has_failed = steps.iter().any(|step| step.error.is_some());
     // The first 19 characters of an RFC 3339 time are `YYYY-MM-DDThh:mm:ss`.
     let time = trace.at.get(..19).map_or_else(
         || trace.at.clone(),
@@ -164,7 +177,7 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
     let summary = facts(vec![
         (
             "Result",
-            if has_failed {
+            if trace.failed {
                 badge(Tone::Bad, "a step has failed")
             } else {
                 badge(Tone::Good, "no error")

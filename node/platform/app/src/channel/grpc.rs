@@ -27,7 +27,7 @@ use super::request_metrics::SentRpc;
 use super::transport::AppTransport;
 use super::{AppChannel, AppChannelInner};
 use crate::Error;
-use crate::shares::invocation_share_name;
+use crate::shares::SlotUser;
 
 pub(super) const ON_INVOKE: &str = "/dapr.proto.runtime.v1.AppCallback/OnInvoke";
 const ON_JOB: &str = "/dapr.proto.runtime.v1.AppCallback/OnJobEvent";
@@ -74,7 +74,10 @@ impl AppChannel {
         metadata: HeaderMap,
     ) -> Result<Result<Bytes, GrpcStatus>, Error> {
         let transport = self.inner.transport_if_healthy()?;
-        let _slot = self.inner.acquire_slot(share_name).await?;
+        let _slot = self
+            .inner
+            .acquire_slot(SlotUser::for_callback(share_name))
+            .await?;
         let (_metadata, result) = call(&self.inner, transport, path, message, metadata).await?;
         Ok(result)
     }
@@ -88,8 +91,9 @@ impl AppChannel {
             ));
         }
 
-        let share_name = invocation_share_name(request.headers());
-        let slot = inner.acquire_slot(share_name).await?;
+        let slot = inner
+            .acquire_slot(SlotUser::for_invocation(&request))
+            .await?;
         let (head, response) = inner
             .exchange(transport, request, ALWAYS_OPEN)
             .await?

@@ -17,6 +17,7 @@ use callboard_proto::value::Kind;
 use callboard_proto::{Any, ListValue, Struct, Value};
 use callboard_telemetry::stats::DeliveryKind;
 use callboard_types::ErrorClass;
+use callboard_util::human;
 use callboard_util::work::{INLINE_BYTES, OverBudget, parse_json};
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
@@ -27,6 +28,7 @@ use serde_json::Value as Json;
 use super::transport::AppTransport;
 use super::{AppChannel, grpc};
 use crate::call::PERMANENT;
+use crate::shares::SlotUser;
 use crate::{Error, path};
 
 /// The type of data that came as JSON.
@@ -62,12 +64,12 @@ impl AppChannel {
             .delivery(DeliveryKind::Job, name, no_caller, &headers);
         let response = self.send_job(name, data, headers).await;
 
-        match response.as_ref().map(Response::status) {
-            Ok(status) => {
-                let failure =
-                    (!status.is_success()).then(|| format!("the app has answered {status}"));
-                delivery.end(failure)
-            }
+        match &response {
+            Ok(response) if response.status().is_success() => delivery.end(None::<&str>),
+            Ok(response) => delivery.end(Some(human::failed_response(
+                response.status(),
+                response.body(),
+            ))),
             Err(error) if error.class() == ErrorClass::Busy => delivery.discard(),
             Err(error) => delivery.end(Some(error)),
         }
@@ -91,7 +93,7 @@ impl AppChannel {
 
         let mut response = match transport {
             AppTransport::Grpc(_) => {
-                let _slot = inner.acquire_slot("job").await?;
+                let _slot = inner.acquire_slot(SlotUser::for_callback("job")).await?;
                 grpc::run_job(inner, transport, name, data, headers).await?
             }
             AppTransport::Http1(_) | AppTransport::Http2(_) => {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
-use callboard_base::held::HeldResponse;
+use callboard_base::held::{BodyOrigin, HeldMemory, HeldResponse, ResponseRoom, SMALL_RESPONSE};
 use callboard_http::body;
 use callboard_http::body::Body;
 use callboard_http::client::http1::{HttpExchange, ReadError};
@@ -23,6 +23,9 @@ use crate::Error;
 
 /// The number of already received bytes above which a body is streamed instead of buffered.
 const MAX_EAGER_READ_BYTES: u64 = 64 * 1024;
+
+/// The room that a large response gets at first if it declares no length.
+const UNDECLARED_LENGTH: u64 = 4 << 20;
 
 /// The body of a response that is still arriving.
 pub enum AppResponse {
@@ -72,26 +75,41 @@ impl AppChannelInner {
     /// Reads a whole response of at most `limit` bytes.
     pub(super) async fn read_whole(
         &self,
-        response: AppResponse,
+        mut response: AppResponse,
         limit: u64,
     ) -> Result<Bytes, Error> {
-        // Charge the body to the node's memory budget while it is read and held.
-        let memory = HeldResponse::reserve_declared(
-            response.declared_length().filter(|length| *length <= limit),
-        );
-        let read = match response {
-            AppResponse::Http1(exchange) => exchange.collect(limit).await,
-            AppResponse::Http2(response) => response.collect(limit).await,
-        };
+        let declared = response.declared_length();
+        let mut whole = BytesMut::new();
+        let mut room: Option<ResponseRoom> = None;
 
-        match read {
-            Ok(Some(bytes)) => Ok(HeldResponse::hold(bytes, memory)),
-            Ok(None) => Err(Error::TooLarge { limit }),
-            Err(error) => {
+        while let Some(chunk) = std::future::poll_fn(|cx| response.poll_chunk(cx)).await {
+            let chunk = chunk.map_err(|error| {
                 self.on_connection_failed();
-                Err(Error::Lost(error.to_string()))
+                Error::Lost(error.to_string())
+            })?;
+            let length = (whole.len() + chunk.len()) as u64;
+            if length > limit {
+                return Err(Error::TooLarge { limit });
             }
+            if whole.is_empty() && response.is_end() {
+                return Ok(HeldResponse::hold(chunk, HeldMemory::new(BodyOrigin::Own)));
+            }
+
+            // The rest of a large response waits at the app until the node has room for it.
+            match &mut room {
+                Some(room) => room.grow_to(length),
+                None if length >= SMALL_RESPONSE as u64 => {
+                    let expected = declared.unwrap_or(UNDECLARED_LENGTH).min(limit);
+                    room = Some(Box::pin(ResponseRoom::wait_for(expected)).await);
+                    whole.reserve(declared.map_or(0, |_| expected as usize));
+                }
+                None => {}
+            }
+            whole.extend_from_slice(&chunk);
         }
+
+        let memory = HeldMemory::new(BodyOrigin::Own);
+        Ok(HeldResponse::hold(whole.freeze(), memory))
     }
 }
 

@@ -40,12 +40,13 @@ impl AppTransport {
             timeout: DIAL_TIMEOUT,
             is_external: false,
         };
-        let connections = descriptors::budget().to_app;
+        let budget = descriptors::budget();
         let pool = http1::PoolLimits {
-            max_connections: connections,
+            // The app's slots and the limit on streams are the real limits.
+            max_connections: budget.to_app + budget.spare,
             // Keeping all connections for a few seconds costs less than opening them again for the
             // next burst.
-            max_idle: connections,
+            max_idle: budget.to_app,
             idle_timeout: IDLE_TIMEOUT,
             max_head_bytes: limits.head,
         };

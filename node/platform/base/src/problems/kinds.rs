@@ -57,6 +57,9 @@ problem_kinds! {
     /// A Component names a store or a broker on another host, so its calls fail until you import it,
     /// forward it, or give `--built-in`.
     COMPONENT_UNCHOSEN = warning("component-unchosen", 330).mergeable();
+    /// A node has refused requests, connections or streams at one of its limits, or has dropped
+    /// slow clients.
+    OVERLOADED = warning("overloaded", 335);
     /// An app's response to `GET /dapr/config` has an error, so the app hosts no actors.
     ACTOR_CONFIG_REFUSED = warning("actor-config-refused", 340);
     /// An app has reached its limit of subscriptions, services, instances or configuration values

@@ -73,6 +73,19 @@ impl NodeProblems {
         }
     }
 
+    /// Removes the past events that `is_selected` accepts, and returns their number.
+    pub fn acknowledge(&self, is_selected: impl Fn(&Problem) -> bool) -> usize {
+        let mut table = self.0.lock();
+        table.expire(clock::monotonic());
+        let remove_selected = |subjects: &mut BTreeMap<String, (Problem, Instant)>| {
+            let before = subjects.len();
+            subjects
+                .retain(|_, (problem, expires)| *expires == Instant::MAX || !is_selected(problem));
+            before - subjects.len()
+        };
+        table.kinds.values_mut().map(remove_selected).sum()
+    }
+
     /// Returns the past events, each with the time for which it is still listed.
     pub fn past_events(&self) -> Vec<(Problem, Duration)> {
         let now = clock::monotonic();

@@ -335,7 +335,7 @@ impl Http1Pool {
             meter,
             responses: 0,
             is_warm: false,
-            _shared_permit: shared_permit,
+            shared_permit,
         }))
     }
 
@@ -350,7 +350,7 @@ impl Http1Pool {
             connection: Some(connection),
             has_waited: false,
             pool: self.clone(),
-            _permit: permit,
+            permit: Some(permit),
         })
     }
 }
@@ -371,7 +371,8 @@ pub struct HttpExchange {
     /// Whether the last poll was pending, so that the next one probably finds data.
     has_waited: bool,
     pool: Arc<Http1Pool>,
-    _permit: OwnedSemaphorePermit,
+    /// `None` after [`HttpExchange::leave_pool`].
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 /// Why the body of a response could not be read to its end.
@@ -389,6 +390,15 @@ impl HttpExchange {
     /// The declared length of the rest of the body.
     pub fn declared_length(&self) -> Option<u64> {
         self.incoming.size_hint().exact()
+    }
+
+    /// Makes the connection count against no limit of its pool, and close at the end. The caller
+    /// must count it, as [`streams`](crate::streams) does.
+    pub fn leave_pool(&mut self) {
+        self.permit = None;
+        if let Some(connection) = &mut self.connection {
+            connection.shared_permit = None;
+        }
     }
 
     /// Whether the body is known to have no more data.
@@ -483,7 +493,7 @@ impl HttpExchange {
         let Some(mut connection) = self.connection.take() else {
             return;
         };
-        if connection.make_ready() {
+        if self.permit.is_some() && connection.make_ready() {
             self.pool.return_idle(connection);
         }
     }

@@ -7,7 +7,8 @@
 //! had an effect. Idle connections are closed after a while, before the server closes them.
 //!
 //! Fewer calls share a connection to another node. There, data waits for apps and for slow clients,
-//! and it uses up the flow-control window that all calls of the connection share.
+//! and it uses up the flow-control window that all calls of the connection share. Websockets share
+//! connections only with each other.
 //!
 //! Sources: RFC 9113, section 5.2 (flow control) and section 8.7 (which requests the server has not
 //! processed).
@@ -44,13 +45,16 @@ const CALLS_PER_CONNECTION: usize = 2_048;
 /// The maximum number of connections in a pool.
 const MAX_CONNECTIONS: usize = 8;
 /// The maximum number of connections to another node. A node accepts 4,096 connections from all
-/// others together, including those for Raft. More would not help: it takes 1,024 unread uploads to
-/// use up the windows of these connections, and an app accepts no more calls at a time.
-const MAX_CONNECTIONS_TO_NODE: usize = 16;
+/// others together at most, including those for Raft. These suffice for 8,192 calls and event
+/// streams.
+const MAX_CONNECTIONS_TO_NODE: usize = 64;
 /// The weight of a call to another node: 128 such calls, or 32 with a large body,
 /// share a connection. Even if none of their data is read, half of the window is left.
 const NODE_CALL_WEIGHT: usize = CALLS_PER_CONNECTION / 128;
 const NODE_UPLOAD_WEIGHT: usize = CALLS_PER_CONNECTION / 32;
+/// The weight of a websocket. The other node buffers 4 MiB for each, so only all 16 of a connection
+/// together can use up its window.
+const TUNNEL_WEIGHT: usize = CALLS_PER_CONNECTION / 16;
 /// A body is large if it is longer than this, in bytes, or if its length is unknown.
 const SMALL_BODY: u64 = 64 * 1024;
 /// The flow-control window of a call, in bytes.
@@ -104,6 +108,7 @@ struct Http2Connection {
     idle_since: Mutex<Instant>,
     /// Whether the server's certificate has expired.
     has_expired: Arc<AtomicBool>,
+    is_for_tunnels: bool,
 }
 
 impl Http2Connection {
@@ -112,6 +117,11 @@ impl Http2Connection {
     }
 
     fn is_stale(&self, idle_timeout: Duration) -> bool {
+        let idle_timeout = if self.is_for_tunnels {
+            Duration::ZERO
+        } else {
+            idle_timeout
+        };
         self.total_weight.load(Ordering::Acquire) == 0
             && clock::monotonic().saturating_since(*self.idle_since.lock()) > idle_timeout
     }
@@ -249,12 +259,7 @@ impl Http2Pool {
         // A connection may have ended since it was last used. Nothing was sent then, and the second
         // try opens another one.
         for _ in 0..2 {
-            // A websocket has its own connection: its unread data could use up the window that all
-            // calls share.
-            let connection_use = match tunnel_mark::is_tunnel(&request) {
-                true => ConnectionUse::new(&self.connect().await?, weight),
-                false => self.acquire_connection(weight).await?,
-            };
+            let connection_use = self.acquire_connection(weight).await?;
             let mut sender = connection_use.connection.sender.clone();
             if let Err(error) = sender.ready().await {
                 self.forget(&connection_use.connection);
@@ -313,6 +318,9 @@ impl Http2Pool {
 
     /// Returns how many calls this request counts as on its connection.
     fn call_weight(&self, request: &Request<Body>) -> usize {
+        if tunnel_mark::is_tunnel(request) {
+            return TUNNEL_WEIGHT;
+        }
         let is_small = request
             .body()
             .known_length()
@@ -344,7 +352,7 @@ impl Http2Pool {
         }
 
         let connection = self
-            .connect()
+            .connect(weight == TUNNEL_WEIGHT)
             .await
             .inspect_err(|error| *last_failure = Some((clock::monotonic(), error.to_string())))?;
         let connection_use = ConnectionUse::new(&connection, weight);
@@ -356,17 +364,22 @@ impl Http2Pool {
     /// one may be opened.
     fn try_acquire_connection(&self, weight: usize) -> Option<ConnectionUse> {
         let connections = self.prune_connections();
-        let least_used = connections
+        let is_tunnel = weight == TUNNEL_WEIGHT;
+        let usable = connections
             .iter()
+            .filter(|connection| connection.is_for_tunnels == is_tunnel);
+        let least_used = usable
+            .clone()
             .min_by_key(|connection| connection.total_weight.load(Ordering::Relaxed))?;
         let full = least_used.total_weight.load(Ordering::Relaxed) + weight > CALLS_PER_CONNECTION;
-        let max_connections = if self.to_node {
+        let max_connections = if is_tunnel {
+            usize::MAX
+        } else if self.to_node {
             MAX_CONNECTIONS_TO_NODE
         } else {
             MAX_CONNECTIONS
         };
-        (!full || connections.len() >= max_connections)
-            .then(|| ConnectionUse::new(least_used, weight))
+        (!full || usable.count() >= max_connections).then(|| ConnectionUse::new(least_used, weight))
     }
 
     /// Closes the connections that have been idle for too long.
@@ -407,7 +420,10 @@ impl Http2Pool {
         Ok((stream, watch))
     }
 
-    fn connect(&self) -> BoxFuture<'_, Result<Arc<Http2Connection>, SendError>> {
+    fn connect(
+        &self,
+        is_for_tunnels: bool,
+    ) -> BoxFuture<'_, Result<Arc<Http2Connection>, SendError>> {
         Box::pin(async move {
             let (stream, watch) = self.dial().await?;
             let (expired, revoked) = watch
@@ -463,6 +479,7 @@ impl Http2Pool {
                 total_weight: AtomicUsize::new(0),
                 idle_since,
                 has_expired,
+                is_for_tunnels,
             }))
         })
     }

@@ -3,7 +3,7 @@
 //! to close in favour of a new client.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -28,6 +28,10 @@ pub struct ConnectionActivity {
     /// When the connection was accepted.
     pub opened: Instant,
     eviction: ConnectionEviction,
+    /// Whether the connection carries a websocket or an event stream.
+    is_stream: AtomicBool,
+    /// How many connections of its port do.
+    port_streams: Arc<AtomicUsize>,
 }
 
 /// The flags through which a full port evicts a connection.
@@ -71,7 +75,7 @@ pub enum ConnectionVerdict {
 impl ConnectionActivity {
     /// Starts tracking a new connection. Its first head counts as begun, so that a client that
     /// sends nothing also times out.
-    pub fn new(now: Instant) -> Arc<Self> {
+    pub fn new(now: Instant, port_streams: Arc<AtomicUsize>) -> Arc<Self> {
         Arc::new(Self {
             in_flight: AtomicU32::new(0),
             head_since: AtomicU64::new(now.0.max(1)),
@@ -80,12 +84,24 @@ impl ConnectionActivity {
             needs_reset: AtomicBool::new(false),
             opened: now,
             eviction: ConnectionEviction::default(),
+            is_stream: AtomicBool::new(false),
+            port_streams,
         })
+    }
+
+    /// Marks the connection as that of a stream, or ends that. Streams have a limit of their own, so
+    /// they take nothing of their port's share, and are not evicted.
+    pub fn set_stream(&self, is_stream: bool) {
+        match (self.is_stream.swap(is_stream, Ordering::Relaxed), is_stream) {
+            (false, true) => _ = self.port_streams.fetch_add(1, Ordering::Relaxed),
+            (true, false) => _ = self.port_streams.fetch_sub(1, Ordering::Relaxed),
+            (false, false) | (true, true) => {}
+        }
     }
 
     pub fn state(&self) -> ConnectionState {
         let unread_since = self.unread_since.load(Ordering::Relaxed);
-        if self.eviction.exempt.load(Ordering::Relaxed) {
+        if self.eviction.exempt.load(Ordering::Relaxed) || self.is_stream.load(Ordering::Relaxed) {
             ConnectionState::Exempt
         } else if unread_since != 0 {
             ConnectionState::Unread(Instant(unread_since))
@@ -268,7 +284,7 @@ mod tests {
 
     #[test]
     fn a_connection_without_data_or_with_an_incomplete_head_is_stuck_after_the_head_time() {
-        let activity = ConnectionActivity::new(at(1));
+        let activity = ConnectionActivity::new(at(1), Arc::default());
         assert_eq!(
             activity.verdict(at(10), &LIMITS, HeadProgress::Visible),
             ConnectionVerdict::Keep
@@ -293,7 +309,7 @@ mod tests {
 
     #[test]
     fn a_request_in_flight_has_no_time_limit() {
-        let activity = ConnectionActivity::new(at(1));
+        let activity = ConnectionActivity::new(at(1), Arc::default());
         let request = activity.on_request();
         activity.on_read(|| at(2));
         assert_eq!(
@@ -306,7 +322,7 @@ mod tests {
 
     #[test]
     fn a_connection_without_requests_is_idle_after_the_idle_time() {
-        let activity = ConnectionActivity::new(at(1));
+        let activity = ConnectionActivity::new(at(1), Arc::default());
         drop(activity.on_request());
         activity.idle_since.store(at(5).0, Ordering::Relaxed);
         assert_eq!(
@@ -321,7 +337,7 @@ mod tests {
 
     #[test]
     fn other_frames_of_http2_do_not_count_as_an_incomplete_head() {
-        let activity = ConnectionActivity::new(at(1));
+        let activity = ConnectionActivity::new(at(1), Arc::default());
         drop(activity.on_request());
         activity.idle_since.store(at(5).0, Ordering::Relaxed);
         activity.on_read(|| at(6));

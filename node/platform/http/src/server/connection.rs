@@ -17,27 +17,27 @@ use callboard_base::clock;
 use callboard_base::held::HeldMemory;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use http::{HeaderValue, Request, Response, StatusCode, Version, header};
-use http_body::{Frame, SizeHint};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-use super::activity::{ConnectionActivity, ConnectionVerdict, HeadProgress, RequestInFlight};
+use super::activity::{ConnectionActivity, ConnectionVerdict, HeadProgress};
 use super::handler::ErasedHandler;
 use super::header_guard::PREFACE;
+use super::served_body::ServedRequest;
 use super::shared::ServerShared;
 use super::stream::ServerStream;
 use super::table::ConnectionSlot;
 use super::target_escaper::TargetEscaper;
-use super::unread::{RequestTasks, WaitingResponse};
+use super::unread::RequestTasks;
 use super::{HeaderGuard, OpenCounter, OpenGuard, ServedResponse, ServerProtocols, upgrade};
+use crate::CONNECTION_WINDOW;
 use crate::client::egress;
 use crate::error::text;
 use crate::limits::MAX_HEADERS;
-use crate::{CONNECTION_WINDOW, body};
 
 /// The maximum number of concurrent requests on an HTTP/2 connection.
 ///
@@ -52,8 +52,12 @@ const MAX_PUBLISHED_STREAMS: u32 = 256;
 const STREAM_WINDOW: u32 = 256 * 1024;
 /// How many bytes of a response an HTTP/2 connection buffers for a slow client.
 const SEND_BUFFER: usize = 256 * 1024;
+const PUBLISHED_SEND_BUFFER: usize = 32 * 1024;
 /// How many bytes an HTTP/1.1 connection reads ahead.
 const READ_BUFFER: usize = 64 * 1024;
+/// The longest path with its query. The longest key of an actor with the longest id fits, even if
+/// each of their bytes is escaped.
+const MAX_TARGET_BYTES: usize = 32 * 1024;
 /// A head that is too large by less than this is still read, so that the response can say so.
 const HEAD_SLACK: usize = 64 * 1024;
 /// How often an HTTP/2 client that sends nothing is pinged.
@@ -167,49 +171,38 @@ async fn serve_http1(
         let shared = shared.clone();
         let activity = activity.clone();
         service_fn(move |mut request: Request<Incoming>| {
-            let in_flight = activity.on_request();
-            let shared = shared.clone();
+            let served =
+                ServedRequest::new(shared.clone(), activity.on_request(), &request, &handler);
             let handler = handler.clone();
             async move {
+                let shared = served.shared();
                 if let Some(mut refusal) = refuse_head(&handler, &request, shared.limits.head) {
                     refusal
                         .headers_mut()
                         .insert(header::CONNECTION, HeaderValue::from_static("close"));
-                    return Ok(track_response(refusal, in_flight));
+                    return Ok(served.respond(refusal));
                 }
 
                 if shared.protocols == ServerProtocols::Http1AndH2c
                     && upgrade::is_requested(&request)
                 {
-                    let connection = in_flight.connection().clone();
-                    match Box::pin(upgrade::begin(
-                        &shared,
-                        request,
-                        handler.clone(),
-                        connection,
-                    ))
-                    .await
+                    let connection = served.in_flight.connection().clone();
+                    match Box::pin(upgrade::begin(shared, request, handler.clone(), connection))
+                        .await
                     {
                         Ok(switching) => {
-                            return Ok::<_, Infallible>(track_response(switching, in_flight));
+                            return Ok::<_, Infallible>(served.respond(switching));
                         }
                         Err(unchanged) => request = *unchanged,
                     }
                 }
 
-                let ends_with_connection = request.version() == Version::HTTP_10;
                 let response = handler.handle(request).await;
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                    // Another task takes over the socket. It need not be evictable, because
-                    // websockets have their own limit, which is below that of the port.
-                    in_flight.connection().exempt_from_eviction();
+                    // Another task takes over the socket.
+                    served.in_flight.connection().set_stream(true);
                 }
-
-                let response = track_response(response, in_flight);
-                Ok(response.map(|body| ServedBody {
-                    ends_with_connection,
-                    ..body
-                }))
+                Ok(served.respond(response))
             }
         })
     };
@@ -234,10 +227,10 @@ pub(super) async fn serve_http2(
     stream: WatchedStream,
     handler: ErasedHandler,
 ) -> Result<(), BoxError> {
-    let max_streams = if handler.is_published {
-        MAX_PUBLISHED_STREAMS
+    let (max_streams, send_buffer) = if handler.is_published {
+        (MAX_PUBLISHED_STREAMS, PUBLISHED_SEND_BUFFER)
     } else {
-        MAX_STREAMS
+        (MAX_STREAMS, SEND_BUFFER)
     };
 
     let activity = stream.activity.clone();
@@ -245,14 +238,16 @@ pub(super) async fn serve_http2(
         let activity = activity.clone();
         let reserved = OpenCounter::new(RESERVED_STREAMS);
         service_fn(move |request: Request<Incoming>| {
-            let in_flight = activity.on_request();
+            let mut served =
+                ServedRequest::new(shared.clone(), activity.on_request(), &request, &handler);
             let handler = handler.clone();
 
             // Decide before the future runs, so that a refused request is freed at once.
             let slot = reserved
                 .try_acquire()
                 .or_else(|| shared.streams.try_acquire());
-            let memory = HeldMemory::for_head(request.headers().len(), head_size(&request));
+            let head_size = target_size(&request) + headers_size(&request);
+            let memory = HeldMemory::for_head(request.headers().len(), head_size);
             let admitted = if let (Some(slot), Some(memory)) = (slot, memory) {
                 let checked = match refuse_head(&handler, &request, shared.limits.head) {
                     None => Ok(request),
@@ -271,10 +266,8 @@ pub(super) async fn serve_http2(
                     Err(refusal) => refusal,
                 };
 
-                Ok::<_, h2::Error>(track_response(response, in_flight).map(|body| ServedBody {
-                    _stream_slot: Some(slot),
-                    ..body
-                }))
+                served.stream_slot = Some(slot);
+                Ok::<_, h2::Error>(served.respond(response))
             }
         })
     };
@@ -289,7 +282,7 @@ pub(super) async fn serve_http2(
         .max_header_list_size(u32::try_from(shared.limits.head + HEAD_SLACK).unwrap_or(u32::MAX))
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_send_buf_size(SEND_BUFFER)
+        .max_send_buf_size(send_buffer)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
         .serve_connection(TokioIo::new(HeaderGuard::new(stream)), service);
@@ -365,8 +358,8 @@ async fn drive(
     }
 }
 
-/// Returns a refusal if the request may not reach this handler, has too many headers, or has a head
-/// larger than `limit` bytes.
+/// Returns a refusal if the request may not reach this handler, has too long a URL or too many
+/// headers, or has more than `limit` bytes of them.
 fn refuse_head(
     handler: &ErasedHandler,
     request: &Request<Incoming>,
@@ -384,87 +377,35 @@ fn refuse_head(
         );
     }
 
-    let size = head_size(request);
+    let size = target_size(request);
+    if size > MAX_TARGET_BYTES {
+        let message =
+            format!("the URL of the request has {size} bytes, and {MAX_TARGET_BYTES} are allowed");
+        return Some(text(StatusCode::URI_TOO_LONG, message).map(ServedResponse::from));
+    }
+
+    let size = headers_size(request);
     (size > limit).then(|| {
         let message = format!(
-            "the head of the request has {size} bytes, and {limit} are allowed: \
+            "the headers of the request have {size} bytes, and {limit} are allowed: \
              see --read-buffer-size"
         );
         text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, message).map(ServedResponse::from)
     })
 }
 
-/// Returns the size of the request's target and headers in HTTP/1.1, where two bytes follow each
-/// name and each value.
-fn head_size(request: &Request<Incoming>) -> usize {
-    let lines = request
-        .headers()
-        .iter()
-        .map(|(name, value)| name.as_str().len() + value.len() + 4);
-    request
-        .uri()
-        .path_and_query()
-        .map_or(0, |path| path.as_str().len())
-        + lines.sum::<usize>()
+fn target_size(request: &Request<Incoming>) -> usize {
+    let target = request.uri().path_and_query();
+    target.map_or(0, |target| target.as_str().len())
 }
 
-/// Wraps a response so that its request stays in flight until the body is dropped.
-fn track_response(
-    response: Response<ServedResponse>,
-    in_flight: RequestInFlight,
-) -> Response<ServedBody> {
-    response.map(|response| ServedBody {
-        response,
-        waiting: WaitingResponse::current(),
-        in_flight,
-        _stream_slot: None,
-        ends_with_connection: false,
-    })
-}
-
-/// The body of a response. It counts as a request in flight until it is dropped.
-pub(super) struct ServedBody {
-    response: ServedResponse,
-    waiting: Option<Arc<WaitingResponse>>,
-    in_flight: RequestInFlight,
-    /// The request's slot in the limit on HTTP/2 streams.
-    _stream_slot: Option<OpenGuard>,
-    /// Whether the end of the connection delimits the response, as in HTTP/1.0, which has no
-    /// chunks. Only a reset shows the client that such a response is truncated.
-    ends_with_connection: bool,
-}
-
-impl http_body::Body for ServedBody {
-    type Data = Bytes;
-    type Error = body::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
-        let frame = Pin::new(&mut self.response.body).poll_frame(cx);
-        if let Some(waiting) = &self.waiting {
-            waiting.on_body_polled(frame.is_ready());
-        }
-
-        if self.ends_with_connection {
-            let is_complete = match &frame {
-                Poll::Ready(None) => true,
-                Poll::Ready(Some(Ok(_))) => self.response.body.is_end_stream(),
-                Poll::Ready(Some(Err(_))) | Poll::Pending => false,
-            };
-            self.in_flight.set_needs_reset(!is_complete);
-        }
-        frame
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.response.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.response.body.size_hint()
-    }
+/// Returns the size of the request's headers in HTTP/1.1, where two bytes follow each name and each
+/// value.
+fn headers_size(request: &Request<Incoming>) -> usize {
+    let headers = request.headers().iter();
+    headers
+        .map(|(name, value)| name.as_str().len() + value.len() + 4)
+        .sum()
 }
 
 /// A stream that first returns the data that was read to recognise the protocol, and that records

@@ -19,7 +19,7 @@ pub struct ServerLimits {
     /// The maximum number of open connections across all listeners, including websockets. A server
     /// in a group may borrow more.
     pub connections: usize,
-    /// The maximum size of a request head, in bytes.
+    /// The maximum size of a request's headers, in bytes.
     pub head: usize,
     /// How long a head may take. Counts from its first byte or, for the first request, from the
     /// start of the connection.

@@ -15,12 +15,14 @@
 //! [`PortGroup`] do not use theirs. When one of them needs its share, the borrower evicts
 //! connections by the same steps. In step 3, its largest client always loses a connection.
 //!
+//! Websockets and event streams take nothing of that share. They only reduce what can be borrowed.
+//!
 //! The table is locked when a connection begins and ends. Requests do not touch it.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -73,6 +75,8 @@ pub struct ConnectionTable {
     share: usize,
     group: PortGroup,
     open: Mutex<HashMap<u64, (IpAddr, Arc<ConnectionActivity>)>>,
+    /// How many of the open connections carry a stream.
+    streams: Arc<AtomicUsize>,
     last_id: AtomicU64,
     freed: Notify,
     /// Whether the warning about a full table has been logged. Reset when the table is half empty.
@@ -98,6 +102,7 @@ impl ConnectionTable {
             share,
             group: group.clone(),
             open: Mutex::default(),
+            streams: Arc::default(),
             last_id: AtomicU64::new(0),
             freed: Notify::new(),
             has_warned: AtomicBool::new(false),
@@ -166,18 +171,22 @@ impl ConnectionTable {
         self.open.lock().len()
     }
 
+    fn count_without_streams(&self) -> usize {
+        self.count()
+            .saturating_sub(self.streams.load(Ordering::Relaxed))
+    }
+
     fn try_admit(self: &Arc<Self>, client: IpAddr) -> Result<ConnectionSlot, SlotShortage> {
         let group = self.group.tables.lock();
         let tables = || group.iter().filter_map(Weak::upgrade);
         let capacity: usize = tables().map(|table| table.share).sum();
         let free = capacity.saturating_sub(tables().map(|table| table.count()).sum());
-        let count = self.count();
-
+        let count = self.count_without_streams();
         if count >= self.share && (free <= RESERVED_SLOTS || count >= MAX_CONNECTIONS) {
             return Err(SlotShortage::Full);
         }
-        // If no borrower can evict anything, because it has only websockets, this port still gets
-        // its share. That exceeds the group's capacity, but websockets have their own limit.
+        // If streams have taken the free slots, this port still gets its share. That exceeds the
+        // group's capacity, but streams have their own limit.
         if free == 0
             && let Some((borrower, plan)) = choose_borrower(tables())
         {
@@ -189,7 +198,7 @@ impl ConnectionTable {
         }
 
         let id = self.last_id.fetch_add(1, Ordering::Relaxed);
-        let activity = ConnectionActivity::new(clock::monotonic());
+        let activity = ConnectionActivity::new(clock::monotonic(), self.streams.clone());
         self.open.lock().insert(id, (client, activity.clone()));
         Ok(ConnectionSlot {
             table: self.clone(),
@@ -244,7 +253,8 @@ impl ConnectionTable {
 fn choose_borrower(
     tables: impl Iterator<Item = Arc<ConnectionTable>>,
 ) -> Option<(Arc<ConnectionTable>, EvictionPlan)> {
-    let borrowed = |table: &ConnectionTable| table.count().saturating_sub(table.share);
+    let borrowed =
+        |table: &ConnectionTable| table.count_without_streams().saturating_sub(table.share);
     let plans = tables
         .filter(|table| borrowed(table) > 0)
         .filter_map(|table| {
@@ -273,6 +283,7 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
+        self.activity.set_stream(false);
         self.table.open.lock().remove(&self.id);
         self.table.freed.notify_waiters();
     }

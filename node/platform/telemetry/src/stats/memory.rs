@@ -173,26 +173,32 @@ impl CallStats {
         self.0.series[callee as usize % SHARDS]
             .lock()
             .count(callee, name, call);
+        self.keep_if_notable([name.namespace, name.callee], step);
+    }
 
+    /// Keeps the trace of a call that was slow or has failed. `names` are the namespace and the
+    /// callee.
+    pub(super) fn keep_if_notable(&self, names: [&str; 2], step: &CallStep) {
+        let is_failed = step.error.is_some();
         if !is_failed && step.duration < SLOW_THRESHOLD {
             return;
         }
 
-        let group = hash_key((callee, is_failed, step.duration >= VERY_SLOW_THRESHOLD));
+        let now = step.began.saturating_add(step.duration);
+        let group = hash_key((names, is_failed, step.duration >= VERY_SLOW_THRESHOLD));
         let notice = TraceNotice {
             trace: step.context.trace,
             group,
         };
         if let Some(kept_trace) = self.step_log(notice.trace).keep(notice, now) {
-            let [namespace, callee] =
-                [name.namespace, name.callee].map(|name| truncate(name, 256).to_owned());
+            let [namespace, callee] = names.map(|name| truncate(name, 256).to_owned());
             kept_trace.update_notable(NotableStep {
                 step: step.clone(),
                 namespace,
                 callee,
             });
             self.announce_linked(kept_trace.linked_notices());
-            self.announce(name.namespace, [kept_trace.notice()].into_iter());
+            self.announce(names[0], [kept_trace.notice()].into_iter());
         }
     }
 
@@ -233,9 +239,9 @@ impl CallStats {
     }
 
     /// Guesses which request caused an incoming call: the one that the app is handling, if there is
-    /// exactly one. Returns its key and context.
-    pub(super) fn guess_cause(&self) -> Option<(u64, StepContext)> {
-        if self.0.requests_in_app.load(Ordering::Relaxed) != 1 {
+    /// exactly one. Returns its key and context. A call whose `trace` runs here has a known cause.
+    pub(super) fn guess_cause(&self, trace: u128) -> Option<(u64, StepContext)> {
+        if self.0.requests_in_app.load(Ordering::Relaxed) != 1 || self.is_running(trace) {
             return None;
         }
         let earlier_guesses = self.0.guesses.fetch_add(1, Ordering::Relaxed);

@@ -10,11 +10,13 @@ use std::fmt::Display;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use callboard_base::clock;
 use callboard_http::trace_context::{SpanContext, TRACEPARENT};
 use callboard_types::ActorKey;
 use callboard_util::Instant;
-use http::{HeaderMap, Response, StatusCode};
+use callboard_util::human::failed_response;
+use http::{HeaderMap, Method, Response, StatusCode};
 
 pub use self::names::method_from_path;
 use self::names::{
@@ -29,6 +31,17 @@ use super::turns::RememberedTurn;
 
 /// The text of an error is truncated to this many bytes.
 const MAX_ERROR_BYTES: usize = 400;
+
+/// Begins the name of the step that stands for a whole request to the ingress. Its kind is
+/// [`CallStepKind::Invoke`].
+pub(super) const INGRESS_STEP_PREFIX: &str = "ingress: ";
+
+/// Returns the body of a response, or nothing if there is no response.
+pub fn response_body<E>(response: &Result<impl Borrow<Response<Bytes>>, E>) -> &[u8] {
+    response
+        .as_ref()
+        .map_or(&[], |response| response.borrow().body())
+}
 
 /// Converts the result of a request to the outcome that the watches take.
 ///
@@ -80,7 +93,7 @@ impl CallStats {
             })
         } else {
             // Never guess the called actor's own turn: another caller is more likely.
-            self.guess_cause()
+            self.guess_cause(context.trace)
                 .filter(|(key, _)| *key != hash_key(actor))
                 .map(|(_, turn)| CallCause {
                     turn,
@@ -172,6 +185,8 @@ impl CallStats {
         headers: &HeaderMap,
     ) -> CallWatch<'a> {
         let context = context_from_headers(headers).unwrap_or_else(fresh_context);
+        // Before the step begins, which makes its trace a running one.
+        let cause = self.guess_cause(context.trace);
         CallWatch {
             name: Some(SeriesName {
                 kind: CalleeKind::App,
@@ -182,11 +197,25 @@ impl CallStats {
             }),
             step: self.begin(CallStepKind::Invoke, context, app_step_name(callee, path)),
             span: None,
-            cause: self.guess_cause().map(|(_, turn)| CallCause {
+            cause: cause.map(|(_, turn)| CallCause {
                 turn,
                 is_guess: true,
             }),
             is_known: None,
+        }
+    }
+
+    /// Starts timing a client's request to the route or proxy at `base_path`.
+    pub fn ingress_request<'a>(
+        &self,
+        method: &Method,
+        base_path: &'a str,
+        span: SpanContext,
+    ) -> IngressWatch<'a> {
+        let name = ShortText::from_parts(&[INGRESS_STEP_PREFIX, method.as_str(), " ", base_path]);
+        IngressWatch {
+            step: self.begin(CallStepKind::Invoke, context_from_span(span), name),
+            base_path,
         }
     }
 
@@ -329,14 +358,14 @@ impl StepWatch {
     /// Ends the step with the outcome of its request.
     ///
     /// An actor call fails with any status but 2xx. An invocation fails only with 5xx: other
-    /// statuses are ordinary responses.
-    fn finish_with_outcome(&mut self, outcome: Result<StatusCode, impl Display>) {
+    /// statuses are ordinary responses. The error of a failed response quotes its `body`.
+    fn finish_with_outcome(&mut self, outcome: Result<StatusCode, impl Display>, body: &[u8]) {
         let is_invoked = matches!(self.step.kind, CallStepKind::Invoke | CallStepKind::App);
         match outcome {
             Ok(status) if status.is_success() || (is_invoked && !status.is_server_error()) => {
                 self.finish(None::<&str>)
             }
-            Ok(status) => self.finish(Some(format!("the answer has the status {status}"))),
+            Ok(status) => self.finish(Some(failed_response(status, body))),
             Err(error) => self.finish(Some(error)),
         }
     }
@@ -393,8 +422,13 @@ impl<'a> CallWatch<'a> {
     }
 
     /// Ends the call with the status of its response, or with the reason why it has none.
-    pub fn end(mut self, outcome: Result<StatusCode, impl Display>) {
-        self.step.finish_with_outcome(outcome);
+    pub fn end(self, outcome: Result<StatusCode, impl Display>) {
+        self.end_with_body(outcome, &[]);
+    }
+
+    /// Like [`Self::end`], for a response whose `body` may explain a failure.
+    pub fn end_with_body(mut self, outcome: Result<StatusCode, impl Display>, body: &[u8]) {
+        self.step.finish_with_outcome(outcome, body);
     }
 
     /// Discards the call without counting it, because a reminder or a timer did not fire after all.
@@ -442,6 +476,23 @@ impl Drop for CallWatch<'_> {
                 ..step.clone()
             });
         }
+    }
+}
+
+/// Times a request to the ingress. It is not counted, because the calls that it makes are.
+#[must_use = "a request ends when it is dropped"]
+pub struct IngressWatch<'a> {
+    step: StepWatch,
+    base_path: &'a str,
+}
+
+impl IngressWatch<'_> {
+    /// Ends the request, with the error if it failed.
+    pub fn end(mut self, error: Option<impl Display>) {
+        self.step.finish(error);
+        let StepWatch { stats, step, .. } = &self.step;
+        let [namespace, _app_id] = stats.app();
+        stats.keep_if_notable([namespace, self.base_path], step);
     }
 }
 
@@ -503,8 +554,13 @@ pub struct AppWatch {
 
 impl AppWatch {
     /// Ends the step with the status of the app's response, or with the reason why there is none.
-    pub fn end(mut self, outcome: Result<StatusCode, impl Display>) {
-        self.step.finish_with_outcome(outcome);
+    pub fn end(self, outcome: Result<StatusCode, impl Display>) {
+        self.end_with_body(outcome, &[]);
+    }
+
+    /// Like [`Self::end`], for a response whose `body` may explain a failure.
+    pub fn end_with_body(mut self, outcome: Result<StatusCode, impl Display>, body: &[u8]) {
+        self.step.finish_with_outcome(outcome, body);
     }
 }
 

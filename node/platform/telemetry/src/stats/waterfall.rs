@@ -5,10 +5,14 @@
 //! the turn runs there, and its span has the same *mark*, the upper half of its id, as the turn's
 //! span. Times of two nodes are compared only to choose among steps that fit equally well.
 
+use std::collections::BTreeSet;
+
 use callboard_types::NodeId;
 
 use super::reports::ReportedStep;
 use super::steps::CallStepKind;
+
+use super::watch::INGRESS_STEP_PREFIX;
 
 /// A step, and the node that has done it.
 pub type NodeStep = (NodeId, ReportedStep);
@@ -50,6 +54,30 @@ pub fn arrange(steps: &[NodeStep]) -> Vec<(usize, usize)> {
     order
 }
 
+/// Whether a step of `trace`, or of a call that it has certainly made, has failed. A guessed call
+/// may be that of another client.
+pub fn has_failed(steps: &[NodeStep], trace: u128) -> bool {
+    let mut pending = vec![trace];
+    let mut seen = BTreeSet::from([trace]);
+    while let Some(trace) = pending.pop() {
+        let certain = steps
+            .iter()
+            .map(|(_, step)| step)
+            .filter(|step| step.trace == trace && step.link.is_none_or(|link| !link.is_guess));
+        for step in certain {
+            if step.error.is_some() {
+                return true;
+            }
+            pending.extend(
+                step.link
+                    .map(|link| link.trace)
+                    .filter(|linked| seen.insert(*linked)),
+            );
+        }
+    }
+    false
+}
+
 /// Returns the index of the step that caused `child`.
 fn find_parent(steps: &[NodeStep], child: &NodeStep) -> Option<usize> {
     let (_node, step) = child;
@@ -78,11 +106,16 @@ fn find_parent(steps: &[NodeStep], child: &NodeStep) -> Option<usize> {
 
 /// Whether `parent` could have caused `step`.
 fn may_cause((parent_node, parent): &NodeStep, (node, step): &NodeStep) -> bool {
+    let is_ingress = |step: &ReportedStep| {
+        step.kind == CallStepKind::Invoke && step.name.starts_with(INGRESS_STEP_PREFIX)
+    };
+
     match step.kind {
+        CallStepKind::Invoke if is_ingress(step) => false,
         CallStepKind::Mailbox | CallStepKind::Turn => {
             parent.kind == CallStepKind::Call && parent.name == step.name
         }
-        CallStepKind::App => parent.kind == CallStepKind::Invoke,
+        CallStepKind::App => parent.kind == CallStepKind::Invoke && !is_ingress(parent),
         // A delivery is always a root, because the publisher does not wait for it.
         CallStepKind::Delivery(_) => false,
         CallStepKind::Write => parent.kind == CallStepKind::Turn && parent.span == step.span,
@@ -97,7 +130,8 @@ fn may_cause((parent_node, parent): &NodeStep, (node, step): &NodeStep) -> bool 
                 parent.kind,
                 CallStepKind::Turn | CallStepKind::App | CallStepKind::Delivery(_)
             );
-            is_in_app && parent_node == node && is_cause
+            let is_from_ingress = is_ingress(parent) && was_running && step.link.is_none();
+            parent_node == node && ((is_in_app && is_cause) || is_from_ingress)
         }
     }
 }

@@ -23,6 +23,13 @@ use super::export;
 pub use super::record::SpanKind;
 use super::record::{AttributeValue, SpanRecord};
 
+/// The most text of a span's name, of its error, and of all its attributes together, in bytes.
+/// Callers choose these texts, and thousands of spans may wait for a collector.
+const MAX_TEXT_BYTES: usize = 1 << 10;
+const MAX_ATTRIBUTE_BYTES: usize = 8 << 10;
+/// What an attribute costs besides its texts.
+const ATTRIBUTE_OVERHEAD: usize = 64;
+
 /// A running span. Empty if the trace is not recorded.
 #[derive(Debug)]
 #[must_use = "a span ends when it is dropped"]
@@ -32,6 +39,7 @@ pub struct Span(Option<Box<OpenSpan>>);
 struct OpenSpan {
     record: SpanRecord,
     began: Instant,
+    attribute_bytes: usize,
 }
 
 impl Span {
@@ -156,7 +164,7 @@ impl Span {
         let record = SpanRecord {
             context,
             parent,
-            name: name(),
+            name: truncated(name()),
             kind,
             start_time,
             duration: Duration::ZERO,
@@ -166,22 +174,29 @@ impl Span {
         Self(Some(Box::new(OpenSpan {
             record,
             began: clock::monotonic(),
+            attribute_bytes: 0,
         })))
     }
 
     /// Replaces the name, where it is known only after the request has been read.
     pub fn set_name(&mut self, name: String) {
         if let Some(open) = &mut self.0 {
-            open.record.name = name;
+            open.record.name = truncated(name);
         }
     }
 
     /// Adds an attribute. `text` is formatted only if the span is recorded.
     pub fn set_attribute(&mut self, name: impl Into<Cow<'static, str>>, text: impl Display) {
-        if let Some(open) = &mut self.0 {
+        let Some(open) = &mut self.0 else { return };
+        let name = name.into();
+        let text = truncated(text.to_string());
+
+        let bytes = open.attribute_bytes + name.len() + text.len() + ATTRIBUTE_OVERHEAD;
+        if bytes <= MAX_ATTRIBUTE_BYTES {
+            open.attribute_bytes = bytes;
             open.record
                 .attributes
-                .push((name.into(), AttributeValue::Text(text.to_string())));
+                .push((name, AttributeValue::Text(text)));
         }
     }
 
@@ -207,7 +222,7 @@ impl Span {
     /// Marks the span as failed.
     pub fn set_error(&mut self, error: &impl Display) {
         if let Some(open) = &mut self.0 {
-            open.record.error = Some(error.to_string());
+            open.record.error = Some(truncated(error.to_string()));
         }
     }
 
@@ -223,6 +238,13 @@ impl Span {
     }
 }
 
+fn truncated(text: String) -> String {
+    if text.len() <= MAX_TEXT_BYTES {
+        return text;
+    }
+    text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned()
+}
+
 /// Whether spans in the trace of these headers are recorded.
 pub fn is_recorded(headers: &HeaderMap) -> bool {
     export::is_enabled()
@@ -232,7 +254,9 @@ pub fn is_recorded(headers: &HeaderMap) -> bool {
 impl Drop for Span {
     fn drop(&mut self) {
         if let Some(open) = self.0.take() {
-            let OpenSpan { mut record, began } = *open;
+            let OpenSpan {
+                mut record, began, ..
+            } = *open;
             record.duration += clock::monotonic().saturating_since(began);
             export::record(record);
         }

@@ -124,12 +124,19 @@ fn hosts() -> Vec<Attack> {
         lease_end: u64::MAX,
     };
     let calls = json!({ "least": { "secs": 0, "nanos": 0 } });
+    let timers = |namespace| {
+        let timer = json!({ "actor_type": "Account", "id": "a", "before": u64::MAX });
+        text(&json!({ "namespace": namespace, "timers": [timer] }))
+    };
 
     vec![
         Attack::read("Hosted", "list the bank's types", Bytes::new()).at(Target::Bank),
         Attack::new("HostPing", "get an endless lease", protobuf(&ping)).answered(),
         Attack::new("Prove", "make the owner write", Bytes::new()).answered(),
         Attack::read("calls", "list the running turns", text(&calls)).answered(),
+        Attack::new("timers-ended", "end the timers of prod", timers("prod"))
+            .at(Target::Bank)
+            .twin(timers("dev")),
     ]
 }
 

@@ -25,7 +25,7 @@ fn request(due_time: &str, period: &str, ttl: &str) -> TimerRequest {
 }
 
 fn table() -> TimerTable {
-    TimerTable::new(100)
+    TimerTable::new(100, usize::MAX)
 }
 
 /// Takes the only tick that is due.
@@ -33,6 +33,49 @@ fn tick(table: &mut TimerTable, now: Timestamp) -> TimerTick {
     let ticks = table.take_due(now, 10);
     assert_eq!(ticks.len(), 1);
     ticks.into_iter().next().unwrap()
+}
+
+#[test]
+fn missed_ticks_are_left_out_by_the_choice() {
+    for (choice, is_delivered) in [(MissedFirings::Latest, true), (MissedFirings::None, false)] {
+        let mut table = table();
+        let every_second = request("", "1s", "");
+        table
+            .put(&actor("a"), "n", every_second, at(0), at(0))
+            .unwrap();
+
+        let mut late = tick(&mut table, at(9));
+        assert_eq!(table.skip_missed(&mut late, choice, at(9)), is_delivered);
+        assert_eq!((late.occurrence, late.due), (10, at(9)));
+        table.finish_tick(&late);
+        assert_eq!(table.next_due(), Some(at(10)));
+    }
+}
+
+#[test]
+fn timers_have_a_limit_in_bytes_that_counts_only_those_that_exist() {
+    let mut table = TimerTable::new(100, 2_500);
+    let put = |table: &mut TimerTable, id| {
+        let large = TimerRequest {
+            data: Some(vec![b'1'; 1_000].into()),
+            ..request("1h", "", "")
+        };
+        table.put(&actor(id), "n", large, at(0), at(0))
+    };
+    for id in ["a", "b", "b"] {
+        put(&mut table, id).unwrap();
+    }
+    assert_eq!(
+        put(&mut table, "c"),
+        Err(Error::TooLarge { max_bytes: 2_500 })
+    );
+
+    table.remove_older(&actor("a"), None, u64::MAX);
+    put(&mut table, "c").unwrap();
+    table.remove_older(&actor("b"), Some("n"), 0);
+    assert!(put(&mut table, "d").is_err());
+    table.remove_actor(&actor("b"));
+    put(&mut table, "d").unwrap();
 }
 
 #[test]
@@ -153,7 +196,7 @@ fn a_refused_replacement_leaves_the_old_timer() {
 
 #[test]
 fn a_full_table_refuses_new_names_but_replaces() {
-    let mut table = TimerTable::new(1);
+    let mut table = TimerTable::new(1, usize::MAX);
     table
         .put(&actor("a"), "n", request("5s", "", ""), at(0), at(0))
         .unwrap();
@@ -342,7 +385,7 @@ proptest! {
 
 #[test]
 fn changes_of_the_wall_clock_do_not_change_a_period_and_an_instant_is_of_the_wall_clock() {
-    let mut table = TimerTable::new(9);
+    let mut table = TimerTable::new(9, usize::MAX);
     // The wall clock was set forward by 100 s since the node started.
     table
         .put(

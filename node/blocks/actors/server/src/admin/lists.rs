@@ -176,9 +176,7 @@ pub async fn reminders(
             }
             .contains(&firing.actor)
         };
-        dropped = admin
-            .actors
-            .scan_dropped(matches_filter, MAX_DROPPED_PER_PAGE + 1)
+        dropped = super::dropped::list(&admin.actors, matches_filter, MAX_DROPPED_PER_PAGE + 1)
             .await
             .map_err(read_failed)?;
     }

@@ -22,11 +22,12 @@ use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::partition::{ActorOp, DroppedFiring, StoredReminder};
 use callboard_raft::DueCursor;
 use callboard_types::{ActorKey, Timestamp};
-use callboard_util::human::rfc3339;
+use callboard_util::human::{failed_response, rfc3339};
 use filter::{ScheduleFilter, find_reminders, not_found};
 use futures_util::future::join_all;
 
 use super::context::ActorAdmin;
+use super::dropped::RepeatMark;
 use super::errors::read_failed;
 use super::pages::encode_position;
 use crate::api::operations::reminders::delete_rows;
@@ -42,8 +43,6 @@ const MAX_FIRINGS_VISITED: usize = 1_000;
 const FIRE_BATCH_SIZE: usize = 32;
 /// How many reminders one request deletes.
 const DELETE_BATCH_SIZE: usize = 1_000;
-/// How much of an app's error is shown.
-const MAX_REASON_CHARS: usize = 256;
 
 /// Lists the next firings from the due-time index, so the number of stored reminders does not
 /// matter.
@@ -226,7 +225,8 @@ pub async fn fire(admin: &ActorAdmin, request: FireReminders) -> Result<Schedule
 
         let mut firings = Vec::new();
         for firing in rows {
-            firings.push(fire_again(admin, firing));
+            let mark = RepeatMark::for_dropped(&firing);
+            firings.push(fire_marked(admin, Some(mark), fire_again(admin, firing)));
         }
         (join_all(firings).await, next)
     } else {
@@ -235,23 +235,52 @@ pub async fn fire(admin: &ActorAdmin, request: FireReminders) -> Result<Schedule
 
         let mut firings = Vec::new();
         for (actor, name, reminder) in rows {
+            // The firing of a parked reminder is in the list of dropped ones, too.
+            let mark = reminder.is_parked().then(|| {
+                RepeatMark::new(
+                    &actor,
+                    &name,
+                    reminder.reminder_version,
+                    reminder.pending_number(),
+                )
+            });
             let firing = ExtraFiring {
                 actor,
                 name,
                 data: reminder.spec.data,
                 step: None,
             };
-            firings.push(fire_one(admin, firing, reminder.reminder_version));
+            let firing = fire_one(admin, firing, reminder.reminder_version);
+            firings.push(fire_marked(admin, mark, firing));
         }
         (join_all(firings).await, more.as_ref().map(encode_position))
     };
 
-    let done = outcomes.iter().filter(|outcome| outcome.is_ok()).count() as u64;
+    let done = outcomes
+        .iter()
+        .filter(|outcome| **outcome == Ok(true))
+        .count() as u64;
+    if request.dropped && next.is_none() {
+        Box::pin(super::dropped::forget_unlisted(&admin.actors)).await;
+    }
     Ok(ScheduleChanges {
         done,
         failed: outcomes.into_iter().filter_map(Result::err).collect(),
         next,
     })
+}
+
+/// Runs a firing, unless it has a `mark` and another request has repeated it. Returns whether it
+/// ran.
+async fn fire_marked(
+    admin: &ActorAdmin,
+    mark: Option<RepeatMark>,
+    firing: impl Future<Output = Result<(), String>>,
+) -> Result<bool, String> {
+    match mark {
+        Some(mark) => Box::pin(mark.run_once(&admin.actors, firing)).await,
+        None => firing.await.map(|()| true),
+    }
 }
 
 /// Repeats a dropped firing with its original data. If that was not kept, the same version of the
@@ -309,14 +338,8 @@ async fn fire_one(admin: &ActorAdmin, firing: ExtraFiring, version: u64) -> Resu
             .map_err(|error| format!("{subject} has fired, but may still be parked: {error}"));
     }
 
-    let text: String = String::from_utf8_lossy(response.body())
-        .chars()
-        .take(MAX_REASON_CHARS)
-        .collect();
-    Err(format!(
-        "{subject}: the app answered {} {text}",
-        response.status().as_u16()
-    ))
+    let reason = failed_response(response.status().as_u16(), response.body());
+    Err(format!("{subject}: {reason}"))
 }
 
 /// Ends a parked reminder whose last firing has now succeeded. `repeated` is the number of the
@@ -363,9 +386,7 @@ async fn dropped_page(
                 .as_ref()
                 .is_none_or(|after| position < (after.due, &after.actor, &after.name))
     };
-    let mut rows = admin
-        .actors
-        .scan_dropped(matches_filter, limit + 1)
+    let mut rows = super::dropped::list(&admin.actors, matches_filter, limit + 1)
         .await
         .map_err(read_failed)?;
 

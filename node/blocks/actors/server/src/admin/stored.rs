@@ -266,7 +266,7 @@ pub async fn delete_value(admin: &ActorAdmin, request: DeleteActorValue) -> Resu
 ///
 /// # Errors
 ///
-/// A name is invalid, the actor stays busy, or the write fails.
+/// A name is invalid or unknown, the actor stays busy, or the write fails.
 pub async fn delete(admin: &ActorAdmin, request: DeleteActor) -> Result<(), ApiError> {
     let actor = resolve_actor(
         admin,
@@ -274,6 +274,27 @@ pub async fn delete(admin: &ActorAdmin, request: DeleteActor) -> Result<(), ApiE
         &request.actor_type,
         &request.id,
     )?;
+    // The data of a type that no app hosts any more can still be deleted.
+    if !admin.actors.knows_type(&actor) {
+        let (state, _) = admin
+            .actors
+            .state_page(&actor, None)
+            .await
+            .map_err(read_failed)?;
+        let reminders = admin
+            .actors
+            .reminders(&actor, 1)
+            .await
+            .map_err(read_failed)?;
+        if state.is_empty() && reminders.is_empty() {
+            let message = format!(
+                "no app has the actor type {}, and nothing is stored for this actor",
+                actor.actor_type
+            );
+            return Err(ApiError::new(ApiCode::NotFound, message));
+        }
+    }
+
     retry_between_turns(DELETE_ACTOR, || admin.actors.delete(&actor)).await
 }
 

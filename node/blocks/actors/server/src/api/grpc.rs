@@ -135,9 +135,12 @@ async fn invoke(
         body: request.data,
         timeout: timeout(metadata),
     };
-    let _slot =
-        api.calls
-            .acquire_for_actor_call(Version::HTTP_2, &call.headers, &actor.actor_type)?;
+    let _slot = api.calls.acquire_for_actor_call(
+        Version::HTTP_2,
+        &call.headers,
+        &actor.actor_type,
+        &method,
+    )?;
     let response = operations::invoke(api, &actor, call).await?;
     Ok(InvokeActorResponse {
         data: response.into_body(),

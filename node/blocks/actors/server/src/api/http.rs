@@ -40,6 +40,7 @@ pub async fn handle(
                 request.version(),
                 request.headers(),
                 &actor.actor_type,
+                &method,
             )?;
             invoke(api, &api.node.config.app_id, &actor, &method, request).await
         }

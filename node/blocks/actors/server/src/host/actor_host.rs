@@ -42,6 +42,8 @@ static CALLBACK_FAILURE_LOG: RepeatedLine = RepeatedLine::new();
 pub struct HostLimits {
     /// How many timers the node keeps, of all actors together.
     pub timers: usize,
+    /// How many bytes of data and names they have.
+    pub timer_bytes: usize,
     /// How long the host waits for the app's response to a request of a turn.
     pub turn: Duration,
     /// How long a handler may still run after the host has lost its request.
@@ -87,7 +89,7 @@ impl ActorHost {
             tasks.clone(),
         ));
         let memory = MemoryMonitor::watch(&tasks);
-        let timers = HostTimers::new(limits.timers);
+        let timers = HostTimers::new(limits.timers, limits.timer_bytes);
 
         tasks.spawn(
             TaskKind::Service,

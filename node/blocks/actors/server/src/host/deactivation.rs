@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use callboard_app::path;
-use callboard_http::trace_context::mark_turn;
+use callboard_http::trace_context::{SpanContext, TRACEPARENT, mark_turn};
 use callboard_types::ActorKey;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, Uri};
@@ -19,9 +19,13 @@ const NO_INSTANCE_MESSAGES: [&str; 3] = [
 /// A method that each actor of the JavaScript SDK inherits. It only clears the cached state.
 const PROBE_METHOD: &str = "resetStateInternal";
 
-/// Builds `DELETE /actors/{type}/{id}`.
-pub(super) fn delete_request(actor: &ActorKey) -> Request<Bytes> {
-    request(Method::DELETE, path::actor(actor))
+/// Builds `DELETE /actors/{type}/{id}`, in the owner's span if there is one.
+pub(super) fn delete_request(actor: &ActorKey, span: Option<SpanContext>) -> Request<Bytes> {
+    let mut request = request(Method::DELETE, path::actor(actor));
+    if let Some(span) = span {
+        request.headers_mut().insert(TRACEPARENT, span.to_header());
+    }
+    request
 }
 
 /// Whether the response to a `DELETE` proves that the app has no instance of the actor. An app that

@@ -21,7 +21,9 @@ use callboard_base::tasks::pin_in_place;
 use callboard_http::internal_headers;
 use callboard_http::rare_headers::RareHeaders;
 use callboard_http::trace_context::SpanContext;
-use callboard_telemetry::stats::{AppWatch, CallStats, method_from_path, response_status};
+use callboard_telemetry::stats::{
+    AppWatch, CallStats, method_from_path, response_body, response_status,
+};
 use callboard_telemetry::traces::span;
 use callboard_telemetry::traces::span::Span;
 use callboard_types::{ActorKey, FencingToken, ReentrancyId};
@@ -204,7 +206,7 @@ impl ActorHost {
                 DispatchVerdict::Seal(removal) => {
                     let removal = Box::pin(wait_for_previous(
                         &mut waits_until,
-                        self.inner.remover.remove(actor, removal),
+                        self.inner.remover.remove(actor, removal, None),
                     ));
                     match removal.await? {
                         DeleteResponse::Received => {}
@@ -291,6 +293,7 @@ impl RequestDelivery {
                 AppError::NotInitialized
                 | AppError::Unhealthy
                 | AppError::NotSent(_)
+                | AppError::Overloaded
                 | AppError::Forbidden
                 | AppError::Invalid(_),
             ) => RequestDelivery::NotSent,
@@ -394,6 +397,7 @@ impl InFlightTurn {
             error @ (AppError::NotInitialized
             | AppError::Unhealthy
             | AppError::NotSent(_)
+            | AppError::Overloaded
             | AppError::Lost(_)
             | AppError::Unresponsive(_)
             | AppError::TimedOut(_)
@@ -489,6 +493,7 @@ impl DispatchRecord {
 
     fn end(mut self, response: &Result<Response<Bytes>, AppError>) {
         self.span.set_outcome(response);
-        self.watch.end(response_status(response));
+        self.watch
+            .end_with_body(response_status(response), response_body(response));
     }
 }

@@ -328,6 +328,7 @@ impl RunningHandler<'_> {
                 | AppError::NotInitialized
                 | AppError::Unhealthy
                 | AppError::NotSent(_)
+                | AppError::Overloaded
                 | AppError::Forbidden
                 | AppError::Invalid(_),
             ) => HandlerEnd::Complete,

@@ -89,18 +89,19 @@ impl InstanceRemover {
     }
 
     /// Ends an activation because its owner requests it. Returns whether the app has responded to
-    /// the `DELETE`.
+    /// the `DELETE`, which gets `span`.
     pub async fn deactivate(
         self: &Arc<Self>,
         actor: &ActorKey,
         token: FencingToken,
         ongoing: OngoingTurns,
+        span: Option<SpanContext>,
     ) -> DeleteResponse {
         let limit = match ongoing {
             OngoingTurns::Finish => self.instances.turn_limit.saturating_add(DELETE_TIMEOUT),
             OngoingTurns::Cut => MOVE_TIMEOUT,
         };
-        let closed = tokio::time::timeout(limit, self.close(actor, token, ongoing)).await;
+        let closed = tokio::time::timeout(limit, self.close(actor, token, ongoing, span)).await;
         closed.unwrap_or(DeleteResponse::Missing)
     }
 
@@ -109,6 +110,7 @@ impl InstanceRemover {
         actor: &ActorKey,
         token: FencingToken,
         ongoing: OngoingTurns,
+        span: Option<SpanContext>,
     ) -> DeleteResponse {
         loop {
             let removed = self.instances.removed.notified();
@@ -128,7 +130,7 @@ impl InstanceRemover {
                     if ongoing == OngoingTurns::Cut {
                         self.counters.record_move(&actor.actor_type);
                     }
-                    return self.remove(actor, removal).await;
+                    return self.remove(actor, removal, span).await;
                 }
                 CloseVerdict::NotActive | CloseVerdict::Fenced => return DeleteResponse::Received,
                 CloseVerdict::Sealed => removed.await,
@@ -152,13 +154,14 @@ impl InstanceRemover {
         self: &Arc<Self>,
         actor: &ActorKey,
         removal: InstanceRemoval,
+        span: Option<SpanContext>,
     ) -> DeleteResponse {
         let (done, response) = oneshot::channel();
         let remover = self.clone();
         let actor = actor.clone();
         self.tasks.spawn(TaskKind::Work, "remove", async move {
             let response = tokio::select! {
-                response = remover.run_removal(&actor, removal) => response,
+                response = remover.run_removal(&actor, removal, span) => response,
                 // The node's grace time is over, so it waits no longer for the app.
                 () = remover.tasks.stopping() => DeleteResponse::Missing,
             };
@@ -171,7 +174,12 @@ impl InstanceRemover {
 
     /// Waits for the instance's turns, sends the `DELETE` if it is still needed, and reports the
     /// result to the fence.
-    async fn run_removal(&self, actor: &ActorKey, removal: InstanceRemoval) -> DeleteResponse {
+    async fn run_removal(
+        &self,
+        actor: &ActorKey,
+        removal: InstanceRemoval,
+        span: Option<SpanContext>,
+    ) -> DeleteResponse {
         if removal.in_flight > 0 {
             // Each request ends within its own limit, but a reentrant one may have begun after the
             // removal. Cut that off.
@@ -193,7 +201,7 @@ impl InstanceRemover {
             // after the `DELETE`. So the removal is retried later.
             DeleteResponse::Missing
         } else if self.instances.table().fence.is_removing(actor, removal.id) {
-            self.delete(actor).await
+            self.delete(actor, span).await
         } else {
             DeleteResponse::Received
         };
@@ -203,7 +211,7 @@ impl InstanceRemover {
     }
 
     /// Sends the `DELETE`, unless the app has no instance and would crash on it.
-    async fn delete(&self, actor: &ActorKey) -> DeleteResponse {
+    async fn delete(&self, actor: &ActorKey, span: Option<SpanContext>) -> DeleteResponse {
         if self.instances.table().unconfirmed.contains(actor) {
             match self.send(actor, deactivation::probe_request(actor)).await {
                 Ok(response)
@@ -216,7 +224,9 @@ impl InstanceRemover {
             };
         }
 
-        let result = self.send(actor, deactivation::delete_request(actor)).await;
+        let result = self
+            .send(actor, deactivation::delete_request(actor, span))
+            .await;
         self.record_delete(actor, result)
     }
 
@@ -323,7 +333,7 @@ impl InstanceRemover {
 
             match removal {
                 Some(removal) => {
-                    self.remove(actor, removal).await;
+                    self.remove(actor, removal, None).await;
                     return;
                 }
                 None => removed.await,
@@ -443,7 +453,7 @@ impl InstanceRemover {
         let removals = stream::iter(sealed).map(|actor| async move {
             let _permit = self.permits.permit(&actor.actor_type).await;
             let removal = self.instances.table().fence.begin_removal(&actor)?;
-            Some(self.remove(&actor, removal).await)
+            Some(self.remove(&actor, removal, None).await)
         });
         let responses = removals.buffer_unordered(MAX_CONCURRENT_REMOVALS);
         let responses: Vec<_> = responses.collect().await;

@@ -92,11 +92,12 @@ impl HostService {
     ) -> Result<wire::Deactivated, PeerFailure> {
         let actor = convert::decode_actor(message.actor)?;
         let token = convert::decode_token(self.cluster, message.token)?;
-
+        let span =
+            callboard_http::trace_context::SpanContext::parse(message.traceparent.as_bytes());
         let response = self
             .host
             .remover()
-            .deactivate(&actor, token, ongoing_turns(message.cut))
+            .deactivate(&actor, token, ongoing_turns(message.cut), span)
             .await;
         Ok(wire::Deactivated {
             answered: response != DeleteResponse::Missing,

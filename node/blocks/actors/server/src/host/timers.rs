@@ -5,13 +5,14 @@
 //! report the end of each tick.
 //!
 //! If its actor moves, the timer stays behind, and its ticks follow the actor. An actor deletes a
-//! timer at the node where it is now. That node remembers the deletion, and refuses the next tick.
-//! The timer then ends on its own node.
+//! timer at the node where it is now, which tells the others (`timer_notices.rs`). For a tick that
+//! is already on its way, that node also remembers the deletion, and refuses the tick.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::missed::MissedFirings;
 use callboard_actors_core::timer::{Error, TimerRequest, TimerTable, TimerTick};
 use callboard_base::clock;
 use callboard_types::{ActorKey, Timestamp};
@@ -47,10 +48,8 @@ impl DeletedTimers {
         if self.latest.len() >= REMEMBERED_DELETIONS {
             self.earlier = std::mem::take(&mut self.latest);
         }
-        self.latest.insert(
-            (actor.clone(), name.to_owned()),
-            u64::try_from(at.as_micros()).unwrap_or_default(),
-        );
+        self.latest
+            .insert((actor.clone(), name.to_owned()), instance_number(at));
     }
 
     /// Whether the timer was deleted after this instance of it was created.
@@ -63,11 +62,16 @@ impl DeletedTimers {
     }
 }
 
+/// Returns the lowest instance number that a timer can have if it is created at this time.
+pub fn instance_number(at: Timestamp) -> u64 {
+    u64::try_from(at.as_micros()).unwrap_or_default()
+}
+
 impl HostTimers {
-    pub fn new(limit: usize) -> Self {
+    pub fn new(limit: usize, max_bytes: usize) -> Self {
         Self {
             inner: Arc::new(HostTimersInner {
-                table: Mutex::new(TimerTable::new(limit)),
+                table: Mutex::new(TimerTable::new(limit, max_bytes)),
                 deleted: Mutex::default(),
                 changed: Notify::new(),
             }),
@@ -94,6 +98,19 @@ impl HostTimers {
     /// node.
     pub fn remove_local(&self, actor: &ActorKey, name: &str) {
         self.inner.table.lock().remove(actor, name);
+    }
+
+    /// See [`TimerTable::remove_older`].
+    pub fn remove_older(&self, actor: &ActorKey, name: Option<&str>, instance: u64) {
+        self.inner.table.lock().remove_older(actor, name, instance);
+    }
+
+    /// See [`TimerTable::skip_missed`].
+    pub fn skip_missed(&self, tick: &mut TimerTick, choice: MissedFirings) -> bool {
+        self.inner
+            .table
+            .lock()
+            .skip_missed(tick, choice, clock::steady())
     }
 
     pub fn remove_actor(&self, actor: &ActorKey) {
@@ -189,7 +206,7 @@ mod tests {
     #[test]
     fn a_timer_that_was_deleted_here_ends_on_the_node_where_the_actor_was_before() {
         let (timers, cat) = (
-            HostTimers::new(10),
+            HostTimers::new(10, usize::MAX),
             ActorKey::new("default", "Cat", "felix"),
         );
         let now = || u64::try_from(clock::wall().as_micros()).expect("a time after 1970");

@@ -24,6 +24,8 @@ use crate::protocol::{ActorTurn, turn_mark};
 
 /// The maximum length of a reported reentrancy id. Those that a node creates are shorter.
 const MAX_CHAIN_BYTES: usize = 64;
+/// How often the log names an actor whose calls are slow.
+const SLOW_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The calls of one epoch. There are as many as the limits of the mailboxes allow.
 pub(crate) struct CallTracker {
@@ -35,6 +37,8 @@ pub(crate) struct CallTracker {
 
 #[derive(Default)]
 struct CallRecords {
+    /// When a slow call of an actor was last found, by the actor's hash and whether the call waited.
+    logged_at: BTreeMap<(u64, bool), Instant>,
     /// The records, keyed by the hash of the actor and a serial number. So the calls of one actor
     /// are adjacent, in order of arrival. They are boxed, because the tree moves them around.
     by_key: BTreeMap<(u64, u64), Box<CallRecord>>,
@@ -248,23 +252,30 @@ impl CallTracker {
         turn.map(|(_, record)| record.method())
     }
 
-    /// Adds the turns and waits that have lasted for `after`, each of them once. `slow` gets
-    /// `max_lines` at most.
+    /// Adds the turns and waits that have lasted for `after`, but of one actor only a turn and a wait
+    /// in [`SLOW_LOG_INTERVAL`]. `slow` gets `max_lines` at most.
     pub fn find_slow(&self, after: Duration, max_lines: usize, slow: &mut SlowCalls) {
         let now = clock::monotonic();
         let mut table = self.table.lock();
 
+        let CallRecords {
+            by_key, logged_at, ..
+        } = &mut *table;
+        logged_at.retain(|_, at| now.saturating_since(*at) < SLOW_LOG_INTERVAL);
+
         let mut to_log = Vec::new();
-        for (key, record) in table
-            .by_key
-            .iter_mut()
-            .filter(|(_, record)| !record.is_logged)
-        {
+        for (key, record) in by_key.iter_mut().filter(|(_, record)| !record.is_logged) {
             let remaining = after.saturating_sub(now.saturating_since(record.since));
             if !remaining.is_zero() {
                 slow.next_in = Some(slow.next_in.map_or(remaining, |next| next.min(remaining)));
-            } else if record.waits().is_some() {
+            } else if let Some(waits) = record.waits() {
                 record.is_logged = true;
+                let (actor_hash, _) = *key;
+                if logged_at.contains_key(&(actor_hash, waits)) {
+                    continue;
+                }
+
+                logged_at.insert((actor_hash, waits), now);
                 if slow.lines.len() + to_log.len() < max_lines {
                     to_log.push(*key);
                 } else {
@@ -478,7 +489,7 @@ impl CallRecord {
             return inherited.method.clone();
         }
         match self.kind {
-            TurnKind::Deactivate => "(deactivate)".to_owned(),
+            TurnKind::Deactivate => callboard_actors_core::deadlock::DEACTIVATION.to_owned(),
             TurnKind::Exclusive => "(write)".to_owned(),
             TurnKind::Call | TurnKind::Reminder | TurnKind::Timer => self
                 .turn
@@ -555,14 +566,17 @@ impl TrackedCall {
         Some(span)
     }
 
-    /// Records that a deactivation or an exclusive write has its turn.
-    pub fn mark_running(&self, host: Option<NodeId>) {
+    /// Records that a deactivation or an exclusive write has its turn. Returns the span for its
+    /// `DELETE`, by which the calls of the app's hook are recognised.
+    pub fn mark_running(&self, host: Option<NodeId>) -> SpanContext {
+        let span = SpanContext::for_turn(None, None, rand::random);
         self.enter(CallStage::Running {
             id: None,
             host,
-            span: None,
+            span: Some(span),
             chain: None,
         });
+        span
     }
 
     /// Records that the call has lost its turn, and waits for another one.

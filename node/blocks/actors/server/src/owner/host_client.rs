@@ -22,6 +22,7 @@ use callboard_app::Error as AppError;
 use callboard_base::clock;
 use callboard_cluster_core::view::ClusterView;
 use callboard_dapr::actor_config::{ActorTypeConfig, HostedTypes};
+use callboard_http::trace_context::SpanContext;
 use callboard_network::node_client::{LinkError, MAX_BODY, NodeClient};
 use callboard_network::peer::{FieldLimitedBodies, Kind};
 use callboard_proto::{Any, calls as wire};
@@ -267,6 +268,7 @@ impl HostClient {
         actor: &ActorKey,
         token: FencingToken,
         ongoing: OngoingTurns,
+        span: SpanContext,
     ) -> CloseOutcome {
         if self.catalog().is_local(host) {
             // If the app does not respond, the instance takes no more turns, and the host removes
@@ -274,7 +276,7 @@ impl HostClient {
             let (DeleteResponse::Received | DeleteResponse::Refused | DeleteResponse::Missing) =
                 self.local()
                     .remover()
-                    .deactivate(actor, token, ongoing)
+                    .deactivate(actor, token, ongoing, Some(span))
                     .await;
             return CloseOutcome::Closed;
         }
@@ -288,6 +290,7 @@ impl HostClient {
             actor: Some(convert::encode_actor(actor)),
             token: Some(convert::encode_token(&token)),
             cut: ongoing == OngoingTurns::Cut,
+            traceparent: span.to_header().to_str().unwrap_or_default().to_owned(),
         };
         match self
             .inner

@@ -202,10 +202,10 @@ impl OwnerImport<'_> {
             .scan(move |reader| compare(reader, &key, ops, overwrite, now))
             .await?;
 
-        if plan.added_reminders > 0
-            && self.reads.count_reminders(actor, limit).await? + plan.added_reminders > limit
-        {
-            return Err(Error::TooManyReminders(limit));
+        if plan.added_reminders > 0 {
+            self.reads
+                .admit_reminders(actor, 0, plan.added_reminders, limit)
+                .await?;
         }
         Ok(plan)
     }

@@ -23,8 +23,12 @@ use callboard_raft::{
     ActorQuery, ActorRow, OwnerLease, PartitionReader, PartitionReplica, ProposeError, RowLimit,
     StateRow,
 };
+use std::collections::HashMap;
+use std::sync::Arc;
+
 use callboard_storage::{CacheLookup, ScanReach};
 use callboard_types::{ActorKey, Timestamp};
+use parking_lot::Mutex;
 
 use crate::protocol::owner_error::Error;
 pub use crate::protocol::scan::ScanPosition;
@@ -39,13 +43,18 @@ const MAX_LISTED_KEYS: usize = 1_000;
 /// How many rows are read at a time for a page, at most.
 const ROWS_PER_READ: usize = 64;
 
-/// The reads of one epoch. They need no lock: only the store and the lease.
+/// Of how many actors the owner remembers the number of reminders.
+const MAX_REMINDER_BOUNDS: usize = 1_024;
+
+/// The reads of one epoch. They need no lock of the owner: only the store and the lease.
 #[derive(Clone)]
 pub(crate) struct OwnerReads {
     partition: PartitionReplica,
     reader: PartitionReader,
     lease: OwnerLease,
     mode: ReadMode,
+    /// For actors that have got reminders lately: how many they have at most.
+    reminder_bounds: Arc<Mutex<HashMap<ActorKey, usize>>>,
 }
 
 impl OwnerReads {
@@ -55,6 +64,7 @@ impl OwnerReads {
             partition,
             lease,
             mode,
+            reminder_bounds: Arc::default(),
         }
     }
 
@@ -141,11 +151,40 @@ impl OwnerReads {
             .collect())
     }
 
-    /// How many reminders an actor has. Stops counting at `max`.
-    pub async fn count_reminders(&self, actor: &ActorKey, max: usize) -> Result<usize, Error> {
-        let actor_key = actor.clone();
-        self.scan(move |reader| reader.count_reminders(&actor_key, max))
-            .await
+    /// Fails unless the actor may get `added` more reminders, and counts them as added. It has
+    /// `uncommitted` more than the store, which were admitted before.
+    ///
+    /// A count reads all reminders of the actor, and the tombstones of its deleted ones. So it is
+    /// repeated only when the additions since the last one could have reached the limit.
+    pub async fn admit_reminders(
+        &self,
+        actor: &ActorKey,
+        uncommitted: usize,
+        added: usize,
+        limit: usize,
+    ) -> Result<(), Error> {
+        if let Some(bound) = self.reminder_bounds.lock().get_mut(actor)
+            && *bound + added <= limit
+        {
+            *bound += added;
+            return Ok(());
+        }
+
+        let key = actor.clone();
+        let stored = self
+            .scan(move |reader| reader.count_reminders(&key, limit))
+            .await?;
+        let count = stored + uncommitted;
+        if count + added > limit {
+            return Err(Error::TooManyReminders(limit));
+        }
+
+        let mut bounds = self.reminder_bounds.lock();
+        if bounds.len() >= MAX_REMINDER_BOUNDS {
+            bounds.clear();
+        }
+        bounds.insert(actor.clone(), count + added);
+        Ok(())
     }
 
     /// Reads one page of a list that covers all actors of the partition. No actor is activated.

@@ -33,12 +33,13 @@ use callboard_actors_core::mailbox::RequestKind;
 use callboard_actors_core::missed::{FiringStep, MissedFirings, OverdueFiring};
 use callboard_app::jobs;
 use callboard_base::clock;
+use callboard_base::held::BackgroundMemory;
 use callboard_dapr::reminder::{
     AfterFailure, StoredSchedule, after_failure, is_parked_on_failure, job,
 };
 use callboard_machine::partition::{ActorOp, HoldScope, StoredReminder};
 use callboard_raft::{OwnerLease, PartitionReplica};
-use callboard_telemetry::stats::response_status;
+use callboard_telemetry::stats::{response_body, response_status};
 use callboard_telemetry::traces::span::Span;
 use callboard_types::{ActorKey, Timestamp};
 use callboard_util::Instant;
@@ -102,7 +103,7 @@ impl ReminderRunner {
             return;
         };
 
-        let Some(reminder) = self.load_or_settle(&firing).await else {
+        let Some((reminder, _memory)) = self.load_within_memory(&firing).await else {
             return;
         };
         let step = self.plan_step(&firing, &reminder);
@@ -181,6 +182,24 @@ impl ReminderRunner {
             FiringOutcome::Again => self.postpone(firing),
             FiringOutcome::NoHost => self.park(firing),
         }
+    }
+
+    /// Loads the reminder like [`Self::load_or_settle`], once there is memory for its data and for
+    /// the copy in the request.
+    async fn load_within_memory(
+        &self,
+        firing: &ReminderFiring,
+    ) -> Option<(StoredReminder, BackgroundMemory)> {
+        let reminder = self.load_or_settle(firing).await?;
+        let bytes = 2 * reminder.spec.data.as_deref().map_or(0, <[u8]>::len);
+        let user = &firing.id.actor.actor_type;
+        if let Some(memory) = BackgroundMemory::try_reserve(user, bytes) {
+            return Some((reminder, memory));
+        }
+
+        drop(reminder);
+        let memory = Box::pin(BackgroundMemory::wait_for(user, bytes)).await;
+        Some((self.load_or_settle(firing).await?, memory))
     }
 
     /// Loads the stored reminder if it may fire. Otherwise resolves or postpones the firing, and
@@ -333,7 +352,9 @@ impl ReminderRunner {
 
         span.set_outcome(&response);
         match (watch, &response) {
-            (Some(watch), Ok(_) | Err(Error::App(_))) => watch.end(response_status(&response)),
+            (Some(watch), Ok(_) | Err(Error::App(_))) => {
+                watch.end_with_body(response_status(&response), response_body(&response))
+            }
             // The app was not called, and the firing is tried again.
             (Some(watch), Err(_)) => watch.discard(),
             (None, _) => {}

@@ -319,9 +319,8 @@ impl OwnerRequests {
         for op in ops {
             if let ActorOp::PutReminder { name, .. } = op
                 && Box::pin(self.reads.reminder(actor, name)).await?.is_none()
-                && Box::pin(self.reads.count_reminders(actor, limit)).await? >= limit
             {
-                return Err(Error::TooManyReminders(limit));
+                Box::pin(self.reads.admit_reminders(actor, 0, 1, limit)).await?;
             }
         }
         Ok(())

@@ -23,6 +23,7 @@ use callboard_base::clock;
 use callboard_base::shares::PermitShares;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_dapr::actor_config::ActorTypeConfig;
+use callboard_http::trace_context::SpanContext;
 use callboard_types::{Activation, ActorKey, FencingToken, NodeId, PartitionId};
 use futures_util::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
@@ -311,7 +312,7 @@ impl TurnScheduler {
                 None,
                 clock::monotonic_and_wall(),
             );
-            tracked.mark_running(host);
+            let span = tracked.mark_running(host);
 
             let token = scheduler.table.lock().mailboxes.token(activation);
             tracing::debug!(%actor, ?reason, "deactivate");
@@ -322,7 +323,7 @@ impl TurnScheduler {
                     OngoingTurns::Finish
                 };
                 scheduler
-                    .deactivate_at_host(host, &actor, token, ongoing)
+                    .deactivate_at_host(host, &actor, token, ongoing, span)
                     .await;
             }
 
@@ -342,10 +343,15 @@ impl TurnScheduler {
         actor: &ActorKey,
         token: FencingToken,
         ongoing: OngoingTurns,
+        span: SpanContext,
     ) {
         self.gates.retire(actor).await;
 
-        while self.hosts.deactivate(host, actor, token, ongoing).await == CloseOutcome::Unresponsive
+        while self
+            .hosts
+            .deactivate(host, actor, token, ongoing, span)
+            .await
+            == CloseOutcome::Unresponsive
         {
             let expires_at = self.table.lock().host_leases.lease_expires_at(host);
             let wait = expires_at.saturating_since(clock::monotonic());
@@ -447,13 +453,13 @@ impl TurnScheduler {
         }
     }
 
-    /// Whether calls, reminders or timers have a turn. Deactivations do not count.
-    pub fn has_running_calls(&self) -> bool {
+    /// Returns an actor whose call, reminder or timer has a turn. Deactivations do not count.
+    pub fn running_actor(&self) -> Option<ActorKey> {
         self.table
             .lock()
             .mailboxes
             .running()
-            .any(|entry| entry.call.is_some())
+            .find_map(|entry| entry.call.map(|_| entry.actor))
     }
 
     /// Whether the actor has an activation on any host. One that is being deleted counts, too.

@@ -541,6 +541,7 @@ async fn build_context(
 
     let limits = HostLimits {
         timers: 100,
+        timer_bytes: usize::MAX,
         turn: 6 * TIMEOUT,
         orphan_timeout: 6 * TIMEOUT,
     };

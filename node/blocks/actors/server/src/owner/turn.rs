@@ -387,7 +387,8 @@ impl TurnRunner {
             let actor_type = &*turn.actor.actor_type;
             let summary = format!(
                 "turns of {actor_type} were cut off, so their calls may have taken effect only \
-                 in part"
+                 in part; the last was of {actor_type}/{}",
+                turn.actor.actor_id
             );
             let advice = "let apps and nodes that stop wait longer, and check \
                           drainOngoingCallTimeout and drainRebalancedActors";
@@ -519,6 +520,7 @@ impl TurnRunner {
                     AppError::NotInitialized
                     | AppError::Unhealthy
                     | AppError::NotSent(_)
+                    | AppError::Overloaded
                     | AppError::Forbidden
                     | AppError::Invalid(_) => TurnEnd::NotDispatched,
                     AppError::Lost(_) | AppError::Unresponsive(_) | AppError::TimedOut(_) => {
@@ -626,14 +628,14 @@ impl TurnRunner {
                 None,
                 clock::monotonic_and_wall(),
             );
-            tracked.mark_running(start.host);
+            let span = tracked.mark_running(start.host);
 
             if !start.opens
                 && let Some(host) = start.host
             {
                 let token = scheduler.table().mailboxes.token(start.activation);
                 scheduler
-                    .deactivate_at_host(host, &actor, token, OngoingTurns::Finish)
+                    .deactivate_at_host(host, &actor, token, OngoingTurns::Finish, span)
                     .await;
                 writes.end_writes(&actor, start.activation).await;
             }
@@ -670,7 +672,13 @@ impl Drop for WaitingCaller<'_> {
     fn drop(&mut self) {
         if let Some(turn) = self.unfinished_turn {
             let origin = body_origin(&turn.call.headers);
-            let memory = HeldMemory::without_limit(origin, turn.call.body.len() as u64);
+            let headers = turn.call.headers.iter();
+            let head_bytes: usize = headers
+                .map(|(name, value)| name.as_str().len() + value.len())
+                .sum();
+            let chain_bytes = turn.chain.as_ref().map_or(0, |chain| chain.as_str().len());
+            let bytes = head_bytes + chain_bytes + turn.call.body.len();
+            let memory = HeldMemory::without_limit(origin, bytes as u64);
             let _ = turn.abandoned_body.0.set(memory);
         }
     }

@@ -488,11 +488,10 @@ impl TurnCommits {
 
         let added = held.values().flatten().count();
         let limit = self.max_reminders;
-        if !exists
-            && added > 0
-            && self.reads.count_reminders(&gate.actor, limit).await? + added >= limit
-        {
-            return Err(Error::TooManyReminders(limit));
+        if !exists && added > 0 {
+            self.reads
+                .admit_reminders(&gate.actor, added, 1, limit)
+                .await?;
         }
         Ok(())
     }

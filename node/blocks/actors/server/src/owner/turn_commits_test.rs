@@ -93,7 +93,7 @@ async fn committing() -> (Stage, Call) {
     stage.memory.hold_commits();
     asked.respond();
     stage.assert_blocked(&mut call).await;
-    while stage.owner.scheduler.has_running_calls() {
+    while stage.owner.scheduler.running_actor().is_some() {
         stage.assert_blocked(&mut call).await;
     }
     (stage, call)

@@ -19,6 +19,9 @@ use super::convert::encode_duration;
 use super::host_error::Error as HostError;
 use super::owner_error::Error;
 
+/// The `number` of `AppNotSent` if the app had no free connection.
+const OVERLOADED: u64 = 1;
+
 /// Encodes an owner's error for another node. `owner` is the partition's owner, as far as this node
 /// knows.
 pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
@@ -119,7 +122,7 @@ pub fn decode(error: ActorError) -> (Error, Option<NodeId>) {
         Code::Deadlock => Error::Deadlock(text),
         Code::AppNotInitialized => Error::App(AppError::NotInitialized),
         Code::AppUnhealthy => Error::App(AppError::Unhealthy),
-        Code::AppNotSent => Error::App(AppError::NotSent(text)),
+        Code::AppNotSent => Error::App(decode_not_sent(text, number)),
         Code::AppLost => Error::App(AppError::Lost(text)),
         Code::AppSilent => Error::App(AppError::Unresponsive(text)),
         Code::AppTimedOut => Error::App(AppError::TimedOut(text)),
@@ -202,7 +205,7 @@ pub fn decode_host_error(error: ActorError) -> HostError {
         Code::CallbackUnlisted => HostError::Callback(CallbackRefusal::Unlisted),
         Code::AppNotInitialized => HostError::App(AppError::NotInitialized),
         Code::AppUnhealthy => HostError::App(AppError::Unhealthy),
-        Code::AppNotSent => HostError::App(AppError::NotSent(error.text)),
+        Code::AppNotSent => HostError::App(decode_not_sent(error.text, error.number)),
         Code::AppSilent => HostError::App(AppError::Unresponsive(error.text)),
         Code::AppTimedOut => HostError::App(AppError::TimedOut(error.text)),
         Code::AppInvalid => HostError::App(AppError::Invalid(error.text)),
@@ -240,11 +243,20 @@ pub fn decode_host_error(error: ActorError) -> HostError {
     }
 }
 
+fn decode_not_sent(text: String, number: u64) -> AppError {
+    if number == OVERLOADED {
+        AppError::Overloaded
+    } else {
+        AppError::NotSent(text)
+    }
+}
+
 fn encode_app_error(error: &AppError) -> ActorError {
     let (code, text, number) = match error {
         AppError::NotInitialized => (Code::AppNotInitialized, String::new(), 0),
         AppError::Unhealthy => (Code::AppUnhealthy, String::new(), 0),
         AppError::NotSent(text) => (Code::AppNotSent, text.clone(), 0),
+        AppError::Overloaded => (Code::AppNotSent, error.to_string(), OVERLOADED),
         AppError::Forbidden => (Code::AppNotSent, error.to_string(), 0),
         AppError::Lost(text) => (Code::AppLost, text.clone(), 0),
         AppError::Unresponsive(text) => (Code::AppSilent, text.clone(), 0),

@@ -48,6 +48,8 @@ pub struct CompiledProxy {
     pub name: String,
     /// The revision of the proxy, from [`ProxySource::revision`].
     pub revision: u32,
+    /// The target of a route, as its settings name it. `None` for the proxy of a bundle.
+    pub route_target: Option<String>,
     /// All variables that its steps use, and which bodies they read.
     pub names: Arc<VariableNames>,
     /// The proxy endpoints of the bundle.
@@ -116,6 +118,7 @@ pub fn compile(source: ProxySource<'_>, problems: &mut ProblemList) -> Option<Co
     is_valid.then(|| CompiledProxy {
         name: source.name.to_owned(),
         revision: source.revision,
+        route_target: None,
         names,
         endpoints,
         hooks,

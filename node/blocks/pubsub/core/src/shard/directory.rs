@@ -18,6 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::registration::GroupSettings;
 
+use crate::topic_index::TopicIndex;
+
 /// The maximum number of binding keys that a group keeps from its former instances. Each event is
 /// compared with them.
 const MAX_KEPT_BINDINGS: usize = 1_024;
@@ -194,6 +196,7 @@ fn queue_name(offer: &SubscriberOffer) -> QueueName {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SubscriberDirectory {
     offers: Vec<(NodeId, SubscriberOffer)>,
+    by_topic: TopicIndex,
     /// The binding keys of instances that have left a group while others stayed.
     kept_bindings: BTreeMap<QueueName, BTreeSet<BindingKey>>,
 }
@@ -204,6 +207,7 @@ impl SubscriberDirectory {
         let mut offers: Vec<_> = offers.into_iter().collect();
         offers.sort_by_key(|(node, _)| *node);
         Self {
+            by_topic: TopicIndex::new(offers.iter().map(|(_, offer)| offer.topic.as_str())),
             offers,
             kept_bindings: BTreeMap::new(),
         }
@@ -265,7 +269,8 @@ impl SubscriberDirectory {
     /// group, the one with the exact name counts.
     pub fn groups_for(&self, topic: &TopicKey) -> BTreeMap<String, GroupOffers> {
         let mut groups: BTreeMap<String, GroupOffers> = BTreeMap::new();
-        for (node, offer) in &self.offers {
+        for position in self.by_topic.candidates(&topic.name) {
+            let (node, offer) = &self.offers[position];
             if *offer.namespace == *topic.namespace
                 && *offer.pubsub == *topic.pubsub
                 && offer.covers(&topic.name)

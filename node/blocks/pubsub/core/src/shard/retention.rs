@@ -43,6 +43,8 @@ pub struct RetentionFacts<'a> {
     pub progress: &'a ShardProgress,
     /// All groups of the component.
     pub registry: &'a [GroupRecord],
+    /// How many groups the component has. `registry` may lack those of other topics.
+    pub component_groups: usize,
     /// The groups that have a subscriber of the topic, or events in flight.
     pub running: &'a BTreeSet<String>,
     /// All kept events before this position have [expired](expired_before).
@@ -188,7 +190,7 @@ impl RetentionFacts<'_> {
         self.is_over_budget
             || head.waiting() >= MAX_EVENTS / 2
             || head.waiting_bytes() >= MAX_BYTES / 2
-            || self.registry.len() >= MAX_GROUPS / 4 * 3
+            || self.component_groups >= MAX_GROUPS / 4 * 3
     }
 
     /// Returns the operations that trim old events, retain delivered ones, and purge expired ones.
@@ -285,6 +287,7 @@ mod tests {
             topic: "orders",
             progress: &progress,
             registry: &registry,
+            component_groups: registry.len(),
             running: &running.iter().map(|group| group.to_string()).collect(),
             expired_before: expired,
             aged_before: 10,

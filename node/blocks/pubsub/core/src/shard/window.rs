@@ -131,6 +131,8 @@ pub struct PlannedDelivery {
     pub node: NodeId,
     /// The position of each event, and the number of its attempt.
     pub events: Vec<(u64, u32)>,
+    /// The size of the events together.
+    pub bytes: usize,
     /// Whether this is a single event that was in flight when an app crashed, and is tried alone.
     pub is_isolated: bool,
     /// The expression for the id of the actor, if the events become turns.
@@ -299,6 +301,7 @@ impl GroupWindow {
         let batch = self.instances.offers().get(&node).map_or(1, batch_size);
         let mut events = Vec::new();
         let mut is_isolated = false;
+        let bytes_before = self.bytes_in_flight;
 
         for position in self.ready.iter().skip(self.passed_over) {
             let Some(event) = self.open.get(position) else {
@@ -335,6 +338,7 @@ impl GroupWindow {
         PlannedDelivery {
             node,
             events,
+            bytes: self.bytes_in_flight - bytes_before,
             is_isolated,
             actor_id: self.classifier.terms.actor_id.clone(),
         }

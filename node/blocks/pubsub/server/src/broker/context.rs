@@ -19,6 +19,15 @@ use super::delivery::DeliveryLinks;
 use super::outliers::SubscriberOutliers;
 use super::stats::ShardStats;
 
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use callboard_machine::partition::StateValue;
+use callboard_pubsub_core::topic_index::TopicIndex;
+
+/// How many registries a node keeps in decoded form.
+const MAX_DECODED_REGISTRIES: usize = 8;
+
 /// Counters for the shards of this node, since its start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct BrokerCounts {
@@ -46,23 +55,68 @@ pub(super) struct BrokerContext {
     /// The statistics of each shard that has a task. The epoch is in the key because the task of an
     /// earlier epoch may end after that of the next one has begun.
     pub shard_stats: Mutex<BTreeMap<(ShardKey, Epoch), ShardStats>>,
+    /// The registries that were read last, the latest first.
+    pub registries: Mutex<VecDeque<Arc<ComponentRegistry>>>,
+}
+
+/// The consumer groups of all topics of a component.
+#[derive(Default)]
+pub(super) struct ComponentRegistry {
+    row: Bytes,
+    pub records: Vec<GroupRecord>,
+    by_topic: TopicIndex,
+}
+
+impl ComponentRegistry {
+    /// Returns the groups that get the events of this topic.
+    pub fn for_topic(&self, topic: &str) -> Vec<GroupRecord> {
+        let positions = self.by_topic.candidates(topic).into_iter();
+        let records = positions.map(|position| &self.records[position]);
+        records
+            .filter(|record| record.covers(topic))
+            .cloned()
+            .collect()
+    }
 }
 
 impl BrokerContext {
-    /// Reads the groups of all topics of this topic's component. The read is linearizable.
+    /// Reads the groups of this topic. The read is linearizable.
     pub async fn registry(&self, topic: &TopicKey) -> Result<Vec<GroupRecord>, Error> {
+        Ok(self.component_registry(topic).await?.for_topic(&topic.name))
+    }
+
+    /// Reads the groups of all topics of this topic's component. The read is linearizable.
+    pub async fn component_registry(
+        &self,
+        topic: &TopicKey,
+    ) -> Result<Arc<ComponentRegistry>, Error> {
         let storage_key = registry_shard(topic).storage_key();
-        let Some(row) = Box::pin(self.actors.state(&storage_key, GROUPS_KEY)).await? else {
-            return Ok(Vec::new());
+        let Some(StateValue { value: row, .. }) =
+            Box::pin(self.actors.state(&storage_key, GROUPS_KEY)).await?
+        else {
+            return Ok(Arc::default());
         };
 
-        let records = Vec::<GroupRecord>::from_row(&row.value);
-        records.ok_or_else(|| {
+        // Each upkeep of a shard reads the row, and it rarely changes.
+        let mut registries = self.registries.lock();
+        if let Some(known) = registries.iter().find(|known| known.row == row) {
+            return Ok(known.clone());
+        }
+
+        let records = Vec::<GroupRecord>::from_row(&row).ok_or_else(|| {
             Error::Invalid(format!(
                 "cannot read the consumer groups of {}",
                 topic.pubsub
             ))
-        })
+        })?;
+        let registry = Arc::new(ComponentRegistry {
+            by_topic: TopicIndex::new(records.iter().map(|record| record.topic.as_str())),
+            records,
+            row,
+        });
+        registries.push_front(registry.clone());
+        registries.truncate(MAX_DECODED_REGISTRIES);
+        Ok(registry)
     }
 
     /// Commits a `Register` or an `Unregister` for this topic's component.

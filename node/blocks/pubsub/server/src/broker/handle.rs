@@ -84,6 +84,7 @@ impl Broker {
             seeks: watch::Sender::new(()),
             counts: Mutex::default(),
             shard_stats: Mutex::default(),
+            registries: Mutex::default(),
         });
         context.actors.add_service(&context);
         Self(context)
@@ -238,7 +239,7 @@ impl Broker {
     ///
     /// The owner of the first partition does not respond.
     pub async fn registered_groups(&self, topic: &TopicKey) -> Result<Vec<GroupRecord>, Error> {
-        self.0.registry(topic).await
+        Ok(self.0.component_registry(topic).await?.records.clone())
     }
 }
 
@@ -261,11 +262,11 @@ impl Broker {
     pub async fn events(
         &self,
         topic: &TopicKey,
-        parked_group: Option<&str>,
+        selection: operators::EventSelection<'_>,
         after: Option<EventAddress>,
         limit: usize,
     ) -> Result<EventPage, Error> {
-        operators::events(&self.0, topic, parked_group, after, limit).await
+        operators::events(&self.0, topic, selection, after, limit).await
     }
 
     /// Returns a page of the delayed events of a topic, by due time.
@@ -343,12 +344,21 @@ impl Broker {
         stats::sum_for_metrics(lines, &directory, MAX_METRIC_TOPICS)
     }
 
-    /// Returns the groups without a subscriber whose events have waited for long in the shards that
-    /// this node owns.
-    pub fn absent_groups(&self) -> Vec<Problem> {
-        let shards: Vec<_> = self.0.shard_stats.lock().values().cloned().collect();
+    /// Returns the statistics of this node's shards in which events wait or are parked, and the
+    /// groups without a subscriber whose events have waited there for long.
+    pub(crate) fn backlogs(&self) -> (TopicList, Vec<Problem>) {
+        let shards: Vec<_> = {
+            let all = self.0.shard_stats.lock();
+            all.values()
+                .filter(|shard| shard.has_backlog)
+                .cloned()
+                .collect()
+        };
         let directory = self.0.directory.borrow().clone();
-        stats::absent_groups(&shards, &directory, clock::wall())
+
+        let absent = stats::absent_groups(&shards, &directory, clock::wall());
+        let lines = shards.into_iter().map(|shard| shard.line);
+        (stats::sum_by_topic(lines, &directory), absent)
     }
 
     /// Returns the counters for the shards of this node.

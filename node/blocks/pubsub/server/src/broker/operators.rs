@@ -22,7 +22,7 @@ use protocol::{
     DelayedEventCall, DelayedPageCall, EventContentCall, EventPageCall, GroupSeekCall, ListPart,
     MAX_PAGE, TopicEditCall, TopicListCall, merge_into_page,
 };
-pub use protocol::{EventAddress, TopicEdit, TopicFilter};
+pub use protocol::{EventAddress, EventSelection, TopicEdit, TopicFilter};
 
 // The values of the last argument of `call_services`.
 const IDEMPOTENT: bool = true;
@@ -47,15 +47,20 @@ pub(super) async fn topics(
 pub(super) async fn events(
     context: &BrokerContext,
     topic: &TopicKey,
-    parked_group: Option<&str>,
+    selection: EventSelection<'_>,
     after: Option<EventAddress>,
     limit: usize,
 ) -> Result<EventPage, Error> {
-    let parked_group = parked_group.map(str::to_owned);
+    let (parked_of, retrying_of) = match selection {
+        EventSelection::Kept => (None, None),
+        EventSelection::Parked(group) => (Some(group.to_owned()), None),
+        EventSelection::Retrying(group) => (None, Some(group.to_owned())),
+    };
     let limit = limit.clamp(1, MAX_PAGE);
     let request = EventPageCall {
         topic: topic_names(topic),
-        parked_of: parked_group,
+        parked_of,
+        retrying_of,
         after,
         limit,
     };
@@ -64,7 +69,12 @@ pub(super) async fn events(
         .actors
         .call_services(|_| true, request, IDEMPOTENT)
         .await?;
-    Ok(merge_into_page::<EventAddress>(parts, limit))
+    let mut page = merge_into_page::<EventAddress>(parts, limit);
+    // During an upgrade, an owner may not know this selection, and list all its events.
+    if let EventSelection::Retrying(_) = selection {
+        page.events.retain(|line| line.retry_at.is_some());
+    }
+    Ok(page)
 }
 
 pub(super) async fn delayed_events(

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use callboard_actors::owner::{Error, OwnedEpoch};
 use callboard_base::clock;
+use callboard_base::held::BackgroundMemory;
 use callboard_dapr::pubsub::expression::{EVENT_STEPS, EventExpression};
 use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::topic::{
@@ -232,6 +233,7 @@ impl ShardLog {
         marks: Option<String>,
         planned: &PlannedDelivery,
     ) -> Vec<DeliveryOutcome> {
+        let _memory = BackgroundMemory::wait_for(&group, planned.bytes).await;
         let mut events = Vec::new();
         let mut is_stored = Vec::new();
         let mut batch = EventBatch::default();

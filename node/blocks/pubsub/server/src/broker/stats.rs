@@ -23,6 +23,8 @@ const ACTORS_ABSENT_AFTER_SECS: i64 = 15;
 #[derive(Clone)]
 pub(super) struct ShardStats {
     pub line: TopicLine,
+    /// Whether any group has waiting or parked events.
+    pub has_backlog: bool,
     /// The groups whose subscriptions call actors.
     actor_groups: Vec<String>,
 }
@@ -34,6 +36,10 @@ impl ShardStats {
             .iter()
             .filter(|(_, group)| group.history.actors.is_some());
         Self {
+            has_backlog: line
+                .groups
+                .iter()
+                .any(|group| group.lag > 0 || group.parked > 0),
             line,
             actor_groups: bound.map(|(name, _)| name.clone()).collect(),
         }
@@ -148,7 +154,10 @@ pub(super) fn absent_groups(
     now: Timestamp,
 ) -> Vec<Problem> {
     let mut problems = BTreeMap::new();
-    for ShardStats { line, actor_groups } in shards {
+    for ShardStats {
+        line, actor_groups, ..
+    } in shards
+    {
         let TopicLine {
             namespace,
             pubsub,

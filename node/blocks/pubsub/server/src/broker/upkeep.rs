@@ -89,7 +89,8 @@ impl ShardUpkeep {
         may_delete?;
 
         let topic = &log.shard.topic;
-        let registry = log.context.registry(topic).await?;
+        let component = log.context.component_registry(topic).await?;
+        let registry = component.for_topic(&topic.name);
         let head = progress.head;
         let retention_time = retention::retention_time(&registry, &topic.name, head);
         let shard = log.shard.clone();
@@ -102,6 +103,7 @@ impl ShardUpkeep {
             topic: &topic.name,
             progress: &progress,
             registry: &registry,
+            component_groups: component.records.len(),
             running: &self.running,
             expired_before,
             aged_before,

@@ -135,11 +135,11 @@ impl RepeatableCall for EventCall<'_> {
         };
         let verdicts = response.unwrap_or_else(|verdict| vec![verdict; events.len()]);
 
-        for (watch, verdict) in watches.into_iter().zip(&verdicts) {
+        for ((watch, verdict), event) in watches.into_iter().zip(&verdicts).zip(events) {
             if *verdict == AppVerdict::Unavailable {
                 watch.discard()
             } else {
-                watch.end(verdict.error())
+                watch.end(describe_failure(event, verdict))
             }
         }
         for (span, verdict) in spans.iter_mut().zip(&verdicts) {
@@ -164,6 +164,12 @@ impl RepeatableCall for EventCall<'_> {
     fn refused(&self, _refusal: BreakerRefusal) -> Vec<AppVerdict> {
         vec![AppVerdict::Unavailable; self.events.len()]
     }
+}
+
+/// Returns the error of an attempt, with the name by which operators find the event.
+fn describe_failure(event: &RoutedEvent<'_>, verdict: &AppVerdict) -> Option<String> {
+    let (shard, position) = (event.pending.shard.number, event.pending.position);
+    Some(format!("event {shard}-{position}: {}", verdict.error()?))
 }
 
 impl EventCall<'_> {
@@ -283,7 +289,7 @@ impl EventCall<'_> {
         if verdict == AppVerdict::Unavailable {
             watch.discard();
         } else {
-            watch.end(match verdict.error() {
+            watch.end(match describe_failure(event, &verdict) {
                 Some(reason) => Err(reason),
                 None => Ok(StatusCode::OK),
             });
@@ -595,6 +601,7 @@ impl EventCall<'_> {
             callboard_app::Error::NotInitialized
             | callboard_app::Error::Unhealthy
             | callboard_app::Error::NotSent(_)
+            | callboard_app::Error::Overloaded
             | callboard_app::Error::Forbidden => AppVerdict::Unavailable,
             callboard_app::Error::Lost(_) => self.verdict_for_lost_connection(error.to_string()),
             callboard_app::Error::Unresponsive(_)

@@ -33,6 +33,9 @@ pub struct KieUpsert {
     pub value_type: Option<String>,
     /// Whether an existing value is kept. The response is then 409.
     pub if_absent: bool,
+    /// The revision that the value must have. Otherwise the response is 409.
+    #[serde(default)]
+    pub revision: Option<u64>,
 }
 
 /// Checks that a value with this key, these labels and this text can be created.
@@ -63,11 +66,16 @@ fn upsert(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         text,
         value_type,
         if_absent,
+        revision,
     } = read(&call.request.body)?;
     check_text(&text)?;
 
     let id = value_id(&call.tenant, &key, &labels);
     let stored = draft.get(&call.tenant.config_value(&id))?;
+    if revision.is_some() && revision != stored.as_ref().map(|row| row.shown.update_revision) {
+        let reason = "the value has changed since it was read";
+        return Err(KieError::new(KieErrorCode::RecordExists, reason).into());
+    }
     if stored.is_none() {
         check_new(&key, &labels, &text).map_err(KieError::invalid)?;
     } else if if_absent {

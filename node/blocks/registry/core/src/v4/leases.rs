@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::keys::RegistryTable;
+use crate::keys::{RegistryTable, decode_parts};
 use crate::model::{HealthCheck, MicroServiceInstance};
 use crate::store::{RowChange, RowStore};
 
@@ -216,6 +216,26 @@ impl LeaseTable {
                 self.unresponsive_count -= 1;
             }
             self.timers.remove(&(lease.timer, key));
+        }
+    }
+
+    /// Lets the leases of the instances with these ids expire at `now`. A heartbeat still saves
+    /// them.
+    pub fn end_early(&mut self, instance_ids: &BTreeSet<String>, now: Duration) {
+        if instance_ids.is_empty() {
+            return;
+        }
+
+        for (key, lease) in &mut self.leases {
+            if decode_parts(key)
+                .last()
+                .is_some_and(|id| instance_ids.contains(id))
+            {
+                self.unresponsive_count += usize::from(lease.phase == LeasePhase::Live);
+                self.timers.remove(&(lease.timer, key.clone()));
+                self.timers.insert((now, key.clone()));
+                (lease.phase, lease.timer) = (LeasePhase::Ending, now);
+            }
         }
     }
 

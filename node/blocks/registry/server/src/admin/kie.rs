@@ -211,6 +211,7 @@ pub async fn set(
         text,
         value_type: request.value_type,
         if_absent: request.if_absent,
+        revision: request.revision,
     };
     call_kie(registry, &tenant, Verb::Put, &["upsert"], json!(upsert))
         .await

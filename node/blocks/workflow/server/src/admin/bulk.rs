@@ -155,6 +155,8 @@ enum Unchanged {
 enum SkipReason {
     #[error("it has been purged in the meantime")]
     Purged,
+    #[error("it has ended in the meantime")]
+    Ended,
     #[error("it has started again in the meantime")]
     StartedAgain,
     #[error("its kind of stall refuses this")]
@@ -221,9 +223,12 @@ impl BulkChange {
             BulkAction::Terminate | BulkAction::Suspend | BulkAction::Resume
                 if self.request.dry_run => {}
             BulkAction::Terminate => {
-                workflows
-                    .terminate(key, text, TreeReach::Recursive, Insistence::Forced)
+                if super::terminate_tree(&workflows, key, text)
                     .await?
+                    .is_some()
+                {
+                    return Err(SkipReason::Ended.into());
+                }
             }
             BulkAction::Suspend => workflows.suspend(key, text).await?,
             BulkAction::Resume => workflows.resume(key, text).await?,

@@ -16,6 +16,7 @@ use callboard_admin::stats::{
 };
 use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
+use callboard_http::trace_context::SpanContext;
 use callboard_telemetry::stats::waterfall::NodeStep;
 use callboard_telemetry::stats::{
     CallCounts, CalleeKind, DeliveryKind, MAX_TURNS_PER_ACTOR, ReportedCall, ReportedCounts,
@@ -60,8 +61,10 @@ pub async fn stats(node: &NodeContext, request: GetStats) -> Result<ClusterStats
     }
 
     let stats = sums.into_stats(clock::wall(), |id| queries.name(id));
+    let periods = gathered.responses.values().map(|counts| counts.seconds);
     Ok(ClusterStats {
         seconds,
+        covered_seconds: periods.fold(0.0, f64::max).ceil() as u64,
         silent: node_names(node, &gathered.unresponsive),
         ..stats
     })
@@ -401,8 +404,13 @@ pub async fn traces(node: &NodeContext, request: ListTraces) -> Result<NotableCa
 /// Collects the steps of a trace and its linked traces from all nodes, and arranges them as a
 /// waterfall.
 pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfall, ApiError> {
-    let trace = u128::from_str_radix(&request.trace, 16)
-        .map_err(|_| ApiError::bad_request("a trace has 32 hexadecimal digits"))?;
+    let id = request.trace.trim();
+    let trace = SpanContext::parse(id.as_bytes())
+        .map(|span| span.trace)
+        .or_else(|| u128::from_str_radix(id, 16).ok())
+        .ok_or_else(|| {
+            ApiError::bad_request("name a trace by its 32 hexadecimal digits, or by a traceparent")
+        })?;
 
     let mut steps = Vec::<NodeStep>::new();
     let mut silent = BTreeSet::new();
@@ -449,6 +457,7 @@ pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfal
         ));
     };
 
+    let failed = waterfall::has_failed(&steps, trace);
     let bar = |(index, depth): (usize, usize)| {
         let (id, step) = &steps[index];
         WaterfallStep {
@@ -475,6 +484,7 @@ pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfal
         at,
         took_ms,
         steps,
+        failed,
         truncated,
         silent,
     })

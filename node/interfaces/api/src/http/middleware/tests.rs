@@ -94,6 +94,7 @@ impl MiddlewareRig {
             metrics.clone(),
             Arc::default(),
             watch::channel(None).1,
+            callboard_base::problems::NodeProblems::default(),
         );
         let middleware = Arc::new(ApiMiddleware::new(&config, sites, admission));
         let mirror = Mirror {

@@ -9,7 +9,7 @@ use callboard_util::human;
 use super::viewed::ViewedTopic;
 use crate::pages::parts::{MAX_CELL_CHARS, namespace_label, render_result, row_key};
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, dash, inline, link, panel, plain};
-use crate::visit::{PageVisit, relative_time};
+use crate::visit::{PageVisit, percent_encode, relative_time};
 
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
     let list = visit.request(ListTopics::default()).await;
@@ -120,7 +120,9 @@ pub(super) fn group_cells(topic: &ViewedTopic<'_>, group: &ConsumerGroupLine) ->
         if group.retrying == 0 {
             dash()
         } else {
-            plain(human::count(group.retrying))
+            let name = percent_encode(&group.group);
+            let href = format!("{}&retrying={name}", topic.url("/topic", "", ""));
+            link("", human::count(group.retrying), href)
         },
         if group.parked == 0 {
             dash()

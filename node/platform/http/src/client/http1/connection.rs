@@ -80,7 +80,7 @@ pub(super) struct Http1Connection {
     /// Whether the server keeps the connection alive and has just responded on it. If so, the
     /// kernel is not asked whether it is still open.
     pub is_warm: bool,
-    pub _shared_permit: Option<FairPermit>,
+    pub shared_permit: Option<FairPermit>,
 }
 
 /// The connection's future. It must not be polled after its end.

@@ -110,6 +110,7 @@ pub fn common_error(error: &Error) -> Option<ApiError> {
         OwnerError::Refused(TurnRefusal::TooManyWaiting | TurnRefusal::TooManyActivations)
         | OwnerError::TopicBudgetFull(_)
         | OwnerError::TooManyReminders(_)
+        | OwnerError::App(callboard_app::Error::Overloaded)
         | OwnerError::DiskFull => ApiCode::Overloaded,
         OwnerError::Refused(TurnRefusal::TurnRunning) => ApiCode::Conflict,
         OwnerError::NotServing(_)

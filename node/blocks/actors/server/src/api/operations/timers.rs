@@ -33,7 +33,9 @@ pub async fn put(
         .put_timer(actor, name, request)
         .map_err(|error| match error {
             timer::Error::Schedule(error) => errors::PUT_TIMER.schedule_error(&error),
-            timer::Error::Full { .. } => errors::PUT_TIMER.error(error),
+            timer::Error::Full { .. } | timer::Error::TooLarge { .. } => {
+                errors::PUT_TIMER.error(error)
+            }
         })
 }
 

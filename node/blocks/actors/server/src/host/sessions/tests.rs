@@ -52,6 +52,7 @@ async fn a_host_without_actors_pings_after_a_request_but_only_once_if_its_node_s
     .unwrap();
     let limits = HostLimits {
         timers: 1,
+        timer_bytes: usize::MAX,
         turn: TIMEOUT,
         orphan_timeout: TIMEOUT,
     };

@@ -89,7 +89,8 @@ async fn handle_page(
     epoch: OwnedEpoch,
     EventPageCall {
         topic,
-        parked_of: parked_group,
+        parked_of,
+        retrying_of,
         after,
         limit,
     }: EventPageCall,
@@ -97,7 +98,17 @@ async fn handle_page(
     let shards = shards_in_range(topic, epoch.range());
     let limit = limit.clamp(1, MAX_PAGE);
     epoch
-        .read(move |reader| page(reader, &shards, parked_group.as_deref(), after, limit))
+        .read(move |reader| {
+            page(
+                &shards,
+                after,
+                limit,
+                |shard, from, limit| match &retrying_of {
+                    Some(group) => read_retried(reader, shard, group, from),
+                    None => read_event_lines(reader, shard, parked_of.as_deref(), from, limit),
+                },
+            )
+        })
         .await
 }
 
@@ -226,13 +237,13 @@ fn list(
     })
 }
 
-/// Reads one partition's part of a page of stored or parked events.
+/// Reads one partition's part of a page. `read` returns the first events of a shard from a position
+/// on, up to a limit.
 fn page(
-    reader: &PartitionReader,
     shards: &[ShardKey],
-    parked_group: Option<&str>,
     after: Option<EventAddress>,
     limit: usize,
+    read: impl Fn(&ShardKey, u64, usize) -> Result<Vec<(StoredEvent, EventLine)>, StoreError>,
 ) -> Result<PagePart, StoreError> {
     let mut part = PagePart {
         events: Vec::new(),
@@ -254,8 +265,7 @@ fn page(
             }
 
             let from = last.map_or(0, |last| last.saturating_add(1));
-            let found =
-                read_event_lines(reader, shard, parked_group, from, limit - part.events.len())?;
+            let found = read(shard, from, limit - part.events.len())?;
             if found.is_empty() {
                 break;
             }
@@ -291,6 +301,29 @@ fn delayed_page(
         parts.push(PagePart { events, is_cut });
     }
     Ok(merge_parts(parts, limit))
+}
+
+/// Reads the first event from a position on that the group will try again, if there is one.
+fn read_retried(
+    reader: &PartitionReader,
+    shard: &ShardKey,
+    group: &str,
+    from: u64,
+) -> Result<Vec<(StoredEvent, EventLine)>, StoreError> {
+    let progress = reader.shard(shard)?;
+    let attempts = progress.groups.get(group).map(|group| &group.attempts);
+    let Some((position, failed)) = attempts.and_then(|attempts| attempts.range(from..).next())
+    else {
+        return Ok(Vec::new());
+    };
+
+    let mut found = read_event_lines(reader, shard, None, *position, 1)?;
+    found.retain(|(stored, _)| stored.position == *position);
+    for (stored, line) in &mut found {
+        line.attempts = failed.attempts;
+        line.retry_at = Some(rfc3339(failed.next_at.max(stored.published_at)));
+    }
+    Ok(found)
 }
 
 /// Reads the first stored or parked events from a position on.

@@ -32,6 +32,17 @@ pub struct EventAddress {
     pub(super) position: u64,
 }
 
+/// Which events of a topic are listed.
+#[derive(Debug, Clone, Copy)]
+pub enum EventSelection<'a> {
+    /// Those that the topic keeps.
+    Kept,
+    /// Those that this consumer group has parked.
+    Parked(&'a str),
+    /// Those that this consumer group has failed, and will try again.
+    Retrying(&'a str),
+}
+
 /// A change that an operator makes to a topic.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum TopicEdit {
@@ -111,6 +122,9 @@ pub(super) struct EventPageCall {
     pub topic: [String; 3],
     /// The consumer group whose parked events are listed, or `None` for the topic's own events.
     pub parked_of: Option<String>,
+    /// The consumer group whose retried events are listed instead.
+    #[serde(default)]
+    pub retrying_of: Option<String>,
     pub after: Option<EventAddress>,
     pub limit: usize,
 }

@@ -21,6 +21,22 @@ fn table(leases: usize) -> LeaseTable {
     table
 }
 
+#[test]
+fn the_instances_of_a_lost_node_expire_at_once_unless_a_heartbeat_comes() {
+    let tenant = crate::Tenant {
+        domain: "default".into(),
+        project: "default".into(),
+    };
+    let keys = ["lost", "back", "other"].map(|id| tenant.instance("shop", id).bytes().clone());
+    let mut table = LeaseTable::default();
+    keys.iter()
+        .for_each(|key| table.begin(key, seconds(120), seconds(0)));
+
+    table.end_early(&["lost", "back"].map(str::to_owned).into(), seconds(3));
+    table.renew(&keys[1], seconds(3));
+    assert_eq!(table.expired(seconds(3)), keys[..1]);
+}
+
 /// The instances that are removed in each second.
 fn removed_until(table: &mut LeaseTable, from: u64, to: u64) -> Vec<(u64, usize)> {
     let mut removed = Vec::new();
