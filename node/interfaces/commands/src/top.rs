@@ -304,7 +304,7 @@ mod tests {
         let methods = (0..count).map(method).collect();
         TopFrame {
             stats: ClusterStats {
-                seconds: 10,
+                covered_seconds: 10,
                 total,
                 methods,
                 ..ClusterStats::default()

@@ -10,7 +10,7 @@ pub struct TopicIndex {
 }
 
 impl TopicIndex {
-    /// Indexes a list, whose entries are patterns for [`covers`](callboard_types::topic::covers).
+    /// Indexes a list, whose entries are patterns for [`covers`](callboard_types::covers).
     pub fn new<'a>(topics: impl IntoIterator<Item = &'a str>) -> Self {
         let mut index = Self::default();
         for (position, topic) in topics.into_iter().enumerate() {
