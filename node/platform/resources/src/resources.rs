@@ -40,8 +40,6 @@ use super::{binding, broker_checks, document, files, pubsub, same_server, secret
 
 /// The prefix of lock store types.
 const LOCK_TYPE_PREFIX: &str = "lock.";
-/// The prefix of configuration store types.
-pub(crate) const CONFIGURATION_TYPE_PREFIX: &str = "configuration.";
 
 /// The resources that are meant for this node.
 #[derive(Debug, Default)]
@@ -644,7 +642,7 @@ impl Resources {
 
         if document
             .spec_type()
-            .is_some_and(|kind| kind.starts_with(CONFIGURATION_TYPE_PREFIX))
+            .is_some_and(|kind| kind.starts_with(store::CONFIGURATION_TYPE_PREFIX))
         {
             let store = StateComponent::from_document(document, reader, secrets)?;
             self.configuration_stores.push(Arc::new(StateComponent {

@@ -25,6 +25,8 @@ use super::same_server;
 use super::secrets::SecretStores;
 
 pub(super) const TYPE_PREFIX: &str = "state.";
+/// The prefix of configuration store types.
+pub(crate) const CONFIGURATION_TYPE_PREFIX: &str = "configuration.";
 /// The name of the store that exists without any file.
 pub(super) const DEFAULT_NAME: &str = "statestore";
 const KEY_PREFIX: &str = "keyPrefix";
@@ -126,8 +128,7 @@ pub(super) const CONNECTION_SETTINGS: [&str; 9] = [
 impl StateComponent {
     /// Whether this is a configuration store, whose items the state API can write, too.
     pub fn is_configuration(&self) -> bool {
-        self.kind
-            .starts_with(crate::resources::CONFIGURATION_TYPE_PREFIX)
+        self.kind.starts_with(CONFIGURATION_TYPE_PREFIX)
     }
 
     /// Creates the default store, which an app has if no file defines one.
