@@ -55,8 +55,8 @@ const SEND_BUFFER: usize = 256 * 1024;
 const PUBLISHED_SEND_BUFFER: usize = 32 * 1024;
 /// How many bytes an HTTP/1.1 connection reads ahead.
 const READ_BUFFER: usize = 64 * 1024;
-/// The longest path with its query. The longest key of an actor with the longest id fits, even if
-/// each of their bytes is escaped.
+/// The longest path with its query, unless the limit for headers is higher. The longest key of an
+/// actor with the longest id fits, even if each of their bytes is escaped.
 const MAX_TARGET_BYTES: usize = 32 * 1024;
 /// A head that is too large by less than this is still read, so that the response can say so.
 const HEAD_SLACK: usize = 64 * 1024;
@@ -378,9 +378,9 @@ fn refuse_head(
     }
 
     let size = target_size(request);
-    if size > MAX_TARGET_BYTES {
-        let message =
-            format!("the URL of the request has {size} bytes, and {MAX_TARGET_BYTES} are allowed");
+    let allowed = MAX_TARGET_BYTES.max(limit);
+    if size > allowed {
+        let message = format!("the URL of the request has {size} bytes, and {allowed} are allowed");
         return Some(text(StatusCode::URI_TOO_LONG, message).map(ServedResponse::from));
     }
 
