@@ -1,9 +1,9 @@
 //! Components that name a store or a broker on another host.
 //!
 //! The node never connects to that server. If the built-in store or broker stood in for it unasked,
-//! an app would not find its data, and its events and locks would reach nobody. So the calls of such
-//! a Component fail until the user chooses: to import its data, to forward it to a daprd, or to use
-//! the built-in one. Until then it is *unchosen*.
+//! an app would not find its data, and other apps that use that server would see neither its events
+//! nor its locks. So the calls of such a Component fail until the user chooses: to import its data,
+//! to forward it to a daprd, or to use the built-in one. Until then it is *unchosen*.
 //!
 //! No message contains an address, because that may come from a secret.
 

@@ -189,7 +189,7 @@ impl RequestCommitter {
                 .is_short_for(GroupId::Partition(PartitionId::REGISTRY))
         };
         // A node without a data directory loses its rows at a restart. Clients then register their
-        // services again, but nobody writes configuration values or bundles a second time.
+        // services again, but an operator writes configuration values and bundles only once.
         let is_lasting = |write: &RowWrite| {
             let tables = [RegistryTable::Configuration, RegistryTable::BundleRevision];
             matches!(write, RowWrite::Put { key, .. } if tables.iter().any(|it| it.contains(key)))
