@@ -7,8 +7,9 @@
 //! Each reservation has a [`BodyOrigin`]. Whatever external clients send or leave unread, the
 //! node's own work can use a quarter of the limit.
 //!
-//! Responses are not refused. `responses` limits them, and slow clients lose theirs before a
-//! reservation here fails. `background` limits the work that the node begins by itself.
+//! The response of an app cannot be refused, and takes no memory from requests: `responses` limits
+//! it. A response that the node builds counts here too ([`HeldResponse`]), and a stalled client loses
+//! it before a reservation fails. `background` limits the work that the node begins by itself.
 
 mod background;
 mod responses;
@@ -42,6 +43,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The bodies of this process.
 static BODIES: BodyMemory = BodyMemory::new(u64::MAX);
+
+/// How many [`HeldResponse`]s exist. Without one, no slow client is in the way of a request.
+static HELD_RESPONSES: AtomicU64 = AtomicU64::new(0);
 
 /// The large bodies that the node must read to find their token. They have a limit of their own, so
 /// that a client without an account cannot fill the share of the other external clients.
@@ -285,7 +289,9 @@ impl HeldMemory {
                 .counter()
                 .load(Ordering::Relaxed)
                 .saturating_add(additional);
-            let may_help = std::ptr::eq(self.pool, &BODIES) && bytes <= self.max_bytes();
+            let may_help = std::ptr::eq(self.pool, &BODIES)
+                && bytes <= self.max_bytes()
+                && HELD_RESPONSES.load(Ordering::Relaxed) > 0;
             if needed <= capacity || !may_help || !responses::drop_stalled(self.origin) {
                 return capacity;
             }
@@ -401,7 +407,7 @@ const fn max_overdraft(limit: u64) -> u64 {
     limit / 4
 }
 
-/// A response that counts until nothing needs its bytes any more.
+/// A response of the node itself, which counts until nothing needs its bytes any more.
 pub struct HeldResponse {
     bytes: Bytes,
     _memory: HeldMemory,
@@ -416,23 +422,11 @@ impl HeldResponse {
         }
 
         memory.grow_without_limit((bytes.len() as u64).saturating_sub(memory.bytes()));
+        HELD_RESPONSES.fetch_add(1, Ordering::Relaxed);
         Bytes::from_owner(Self {
             bytes,
             _memory: memory,
         })
-    }
-
-    /// Counts a response to an external client like [`hold`](Self::hold).
-    ///
-    /// A large one is copied, because the original may count as the node's own work, as the
-    /// response of an actor does. A client that reads slowly must not keep that reservation.
-    pub fn hold_for_external(bytes: Bytes) -> Bytes {
-        if bytes.len() < SMALL_RESPONSE {
-            return bytes;
-        }
-
-        let memory = HeldMemory::new(BodyOrigin::External);
-        Self::hold(Bytes::copy_from_slice(&bytes), memory)
     }
 
     /// Counts the bytes like [`hold`](Self::hold), for a response that the node can still refuse.
@@ -447,6 +441,12 @@ impl HeldResponse {
 
         let memory = HeldMemory::for_body(origin, bytes.len() as u64)?;
         Ok(Self::hold(bytes, memory))
+    }
+}
+
+impl Drop for HeldResponse {
+    fn drop(&mut self) {
+        HELD_RESPONSES.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

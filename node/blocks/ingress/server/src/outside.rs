@@ -24,7 +24,7 @@ use callboard_app::response;
 use callboard_app::response::AppResponse;
 use callboard_base::clock;
 use callboard_base::compute::ComputePool;
-use callboard_base::held::{BodyOrigin, HeldMemory, HeldResponse};
+use callboard_base::held::{BodyOrigin, HeldMemory};
 use callboard_base::tasks::TaskKind;
 use callboard_config::INGRESS_APP;
 use callboard_http::body::Body;
@@ -827,9 +827,7 @@ impl RequestOutside {
         );
         let mut response = Response::new(match message.content {
             MessageContent::Absent => Body::empty(),
-            // A slow client keeps the body in memory after the flow has ended, so it is counted
-            // until it is sent.
-            MessageContent::Whole(bytes) => Body::full(HeldResponse::hold_for_external(bytes)),
+            MessageContent::Whole(bytes) => Body::full(bytes),
             MessageContent::Streamed => self.response_body.lock().take().unwrap_or_default(),
         });
 

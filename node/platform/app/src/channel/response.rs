@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
-use callboard_base::held::{BodyOrigin, HeldMemory, HeldResponse, ResponseRoom, SMALL_RESPONSE};
+use callboard_base::held::{ResponseRoom, SMALL_RESPONSE};
 use callboard_http::body;
 use callboard_http::body::Body;
 use callboard_http::client::http1::{HttpExchange, ReadError};
@@ -92,7 +92,7 @@ impl AppChannelInner {
                 return Err(Error::TooLarge { limit });
             }
             if whole.is_empty() && response.is_end() {
-                return Ok(HeldResponse::hold(chunk, HeldMemory::new(BodyOrigin::Own)));
+                return Ok(chunk);
             }
 
             // The rest of a large response waits at the app until the node has room for it.
@@ -108,8 +108,7 @@ impl AppChannelInner {
             whole.extend_from_slice(&chunk);
         }
 
-        let memory = HeldMemory::new(BodyOrigin::Own);
-        Ok(HeldResponse::hold(whole.freeze(), memory))
+        Ok(whole.freeze())
     }
 }
 

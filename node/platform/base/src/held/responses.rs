@@ -139,8 +139,8 @@ impl Drop for UnreadResponse {
     }
 }
 
-/// Makes room for a request's body of this `origin`: takes a response that counts against that room
-/// from the client that has stalled for the longest time. Returns `false` if there is none.
+/// Makes room for a request's body of this `origin`: takes a response that may count against that
+/// room from the client that has stalled for the longest time. Returns `false` if there is none.
 pub(super) fn drop_stalled(origin: BodyOrigin) -> bool {
     let is_in_the_way = |entry: &UnreadEntry| {
         entry.size >= SMALL_RESPONSE as u64 && (origin == BodyOrigin::Own || entry.origin == origin)
