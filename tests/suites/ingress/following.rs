@@ -34,14 +34,14 @@ async fn each_kind_of_target_gets_the_trace_that_the_client_can_open() {
         target.respond_with(called, 200, "");
         let response = edge
             .post(&format!("{route}{path}"))
+            .header("tracestate", "vendor=of-another-trace")
             .send()
             .await
             .expect(200);
         let trace = trace_id(response.header("traceparent"));
-        assert_eq!(
-            trace_id(target.calls_to(called)[0].header("traceparent")),
-            trace
-        );
+        let call = &target.calls_to(called)[0];
+        assert_eq!(trace_id(call.header("traceparent")), trace);
+        assert_eq!(call.header("tracestate"), None);
 
         let printed = edge.node.printed(&["traces", &trace]);
         for expected in ["no error", &format!("invoke ingress: POST {route}"), step] {

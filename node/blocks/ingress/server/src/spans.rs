@@ -22,6 +22,8 @@ pub fn ensure_trace(headers: &mut HeaderMap) -> SpanContext {
         let context = SpanContext::for_turn(None, None, rand::random);
         // A map that is full leaves the target without the trace.
         let _ = headers.try_insert(TRACEPARENT, context.to_header());
+        // Any `tracestate` belongs to another trace.
+        headers.remove(TRACESTATE);
         context
     })
 }
