@@ -165,10 +165,20 @@ async fn a_configuration_item_keeps_each_write_and_refuses_an_outdated_one() {
         }
     }
 
+    // The history outlives an item that expires. A new TTL is no new version.
+    for ttl in ["3600", "1"] {
+        let item = json!([{ "key": "k", "value": "5", "metadata": { "ttlInSeconds": ttl } }]);
+        let write = node.post("/v1.0/state/settings").json(&item);
+        write.send().await.expect_empty();
+    }
+    eventually(TIMEOUT, "the item expires", async || {
+        (node.get("/v1.0/state/settings/k").send().await.status == 204).then_some(())
+    })
+    .await;
     let history = get(&node, "configuration/history?key=k").await;
     assert_eq!(
         columns(&history["versions"], &["/value"]),
-        json!([["4"], ["3"], ["2"], ["1"]])
+        json!([[null], ["5"], ["4"], ["3"], ["2"], ["1"]])
     );
 }
 

@@ -9,11 +9,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_actors::owner::Error as OwnerError;
 use callboard_actors::{Actors, Error};
 use callboard_admin::data::SettingVersion;
 use callboard_base::clock;
-use callboard_machine::partition::{ActorOp, CommandRejection};
+use callboard_machine::partition::ActorOp;
 use callboard_resources::StateEncryption;
 use callboard_types::bucket::{HISTORY_BUCKET, StateBucket};
 use callboard_types::{ActorKey, Timestamp};
@@ -26,8 +25,8 @@ const MAX_HISTORY_VERSIONS: usize = 100;
 const MAX_HISTORY_BYTES: usize = 512 << 10;
 /// The maximum number of attempts to write a history that is changed concurrently.
 const MAX_ATTEMPTS: usize = 20;
-/// How long the history of a deleted item stays. That of an item with a TTL expires with it.
-const DELETED_HISTORY_TTL: Duration = Duration::from_hours(30 * 24);
+/// How long the history of an item stays after its deletion or expiry.
+const HISTORY_RETENTION: Duration = Duration::from_hours(30 * 24);
 /// How many items of one write are read, or recorded, at a time.
 const MAX_CONCURRENT_ITEMS: usize = 32;
 
@@ -44,8 +43,8 @@ struct ItemChange {
     key: String,
     before: Option<String>,
     after: Option<String>,
-    /// When the history expires.
-    expires_at: Option<Timestamp>,
+    /// When the item is deleted, or expires.
+    ends_at: Option<Timestamp>,
 }
 
 impl<'a> ItemHistory<'a> {
@@ -71,7 +70,9 @@ impl<'a> ItemHistory<'a> {
     /// Returns the versions of an item, newest first.
     pub async fn versions(&self, key: &str) -> Result<Vec<SettingVersion>, Error> {
         let (recorded, _) = self.read(key).await?;
-        Ok(with_current(recorded, self.current_value(key).await?))
+        let stored = self.actors.state(&self.items, key).await?;
+        let current = stored.and_then(|row| text(self.encryption, &row.value));
+        Ok(with_current(recorded, current))
     }
 
     /// Commits `ops` to the items, and then records the values that they have changed.
@@ -95,7 +96,7 @@ impl<'a> ItemHistory<'a> {
         Ok(())
     }
 
-    /// Returns the items to which `ops` would give another value.
+    /// Returns the items to which `ops` would give another value or another expiry.
     async fn changes(&self, ops: &[ActorOp]) -> Result<Vec<ItemChange>, Error> {
         let mut written = BTreeMap::new();
         for op in ops {
@@ -107,32 +108,32 @@ impl<'a> ItemHistory<'a> {
             {
                 written.insert(key, (text(self.encryption, value), *expires_at));
             } else if let ActorOp::Delete { key } = op {
-                let expires_at = clock::wall().saturating_add(DELETED_HISTORY_TTL);
-                written.insert(key, (None, Some(expires_at)));
+                written.insert(key, (None, Some(clock::wall())));
             }
         }
 
         let mut changes = Vec::new();
         for chunk in Vec::from_iter(written).chunks_mut(MAX_CONCURRENT_ITEMS) {
-            let current =
-                try_join_all(chunk.iter().map(|(key, _)| self.current_value(key))).await?;
-            for ((key, (after, expires_at)), before) in chunk.iter_mut().zip(current) {
-                if before != *after {
+            let reads = chunk
+                .iter()
+                .map(|(key, _)| self.actors.state(&self.items, key));
+            let current = try_join_all(reads).await?;
+            for ((key, (after, ends_at)), stored) in chunk.iter_mut().zip(current) {
+                let has_new_expiry = stored
+                    .as_ref()
+                    .is_some_and(|row| row.expires_at != *ends_at);
+                let before = stored.and_then(|row| text(self.encryption, &row.value));
+                if before != *after || has_new_expiry {
                     changes.push(ItemChange {
                         key: (*key).clone(),
                         before,
                         after: after.take(),
-                        expires_at: *expires_at,
+                        ends_at: *ends_at,
                     });
                 }
             }
         }
         Ok(changes)
-    }
-
-    async fn current_value(&self, key: &str) -> Result<Option<String>, Error> {
-        let stored = self.actors.state(&self.items, key).await?;
-        Ok(stored.and_then(|stored| text(self.encryption, &stored.value)))
     }
 
     /// Reads the recorded versions of an item, and the revision of their row.
@@ -159,12 +160,15 @@ impl<'a> ItemHistory<'a> {
             {
                 versions = with_current(versions, change.before.clone());
             }
-            let latest = SettingVersion {
-                value: change.after.clone(),
-                at: Some(at.to_owned()),
-            };
+            if change.after != change.before {
+                let latest = SettingVersion {
+                    value: change.after.clone(),
+                    at: Some(at.to_owned()),
+                };
+                versions = with_version(versions, latest);
+            }
 
-            let json = serde_json::to_vec(&with_version(versions, latest)).unwrap_or_default();
+            let json = serde_json::to_vec(&versions).unwrap_or_default();
             let ops = vec![
                 ActorOp::Expect {
                     key: key.clone(),
@@ -173,11 +177,13 @@ impl<'a> ItemHistory<'a> {
                 ActorOp::Upsert {
                     key: key.clone(),
                     value: seal(self.encryption, json),
-                    expires_at: change.expires_at,
+                    expires_at: change
+                        .ends_at
+                        .map(|end| end.saturating_add(HISTORY_RETENTION)),
                 },
             ];
             match self.actors.write(&self.histories, ops, clock::wall()).await {
-                Err(error) if is_unexpected(&error) && attempts < MAX_ATTEMPTS => {}
+                Err(error) if error.is_conflict() && attempts < MAX_ATTEMPTS => {}
                 result => return result,
             }
         }
@@ -193,14 +199,6 @@ pub(crate) fn bucket(namespace: &str, store: &str, partition_key: &str) -> Actor
         partition_key: partition_key.to_owned(),
     }
     .storage_key()
-}
-
-/// Whether a write was refused because a key did not have the expected revision.
-pub(crate) fn is_unexpected(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected { .. }))
-    )
 }
 
 /// Encrypts a value, if the store is encrypted.

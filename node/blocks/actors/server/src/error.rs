@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 
 use callboard_actors_core::handlers::OrphanWrite;
+use callboard_machine::partition::CommandRejection;
 use callboard_types::{ActorKey, ErrorClass};
 
 use crate::protocol::owner_error::Error as OwnerError;
@@ -47,5 +48,13 @@ impl Error {
             | Error::Invalid(_) => ErrorClass::Rejected,
             Error::Owner(error) => error.class(),
         }
+    }
+
+    /// Whether a write was refused because a key did not have the expected revision.
+    pub fn is_conflict(&self) -> bool {
+        matches!(
+            self,
+            Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected { .. }))
+        )
     }
 }

@@ -336,7 +336,7 @@ pub async fn set(
 
     let written = Box::pin(store.history(api).write(ops, clock::wall())).await;
     written.map_err(|error| {
-        if !item_history::is_unexpected(&error) {
+        if !error.is_conflict() {
             return write_failed(error);
         }
         let reason = match request.if_absent {

@@ -14,11 +14,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_actors::Error;
 use callboard_actors::api::errors::common_error;
-use callboard_actors::owner::Error as OwnerError;
 use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::hints;
-use callboard_machine::partition::{ActorOp, CommandRejection};
+use callboard_machine::partition::ActorOp;
 use callboard_proto::dapr::runtime::unlock_response::Status;
 use callboard_proto::dapr::runtime::{TryLockRequest, UnlockRequest};
 use callboard_types::ActorKey;
@@ -121,7 +120,7 @@ pub async fn lock(
         let started_at = clock::monotonic();
         match lock.write(expected_revision).await {
             Ok(()) => writes += 1,
-            Err(error) if !is_conflict(&error) => return Err(acquire_error(writes, &error)),
+            Err(error) if !error.is_conflict() => return Err(acquire_error(writes, &error)),
             // The lock had to be free, and is taken.
             Err(_) if expected_revision.is_none() => return Ok(LockResponse::Refused),
             // The lock has changed or expired since it was read.
@@ -242,7 +241,7 @@ pub async fn unlock(api: &LockApi, request: &UnlockRequest) -> Result<Status, Ap
         let ops = vec![expect_unchanged, ActorOp::Delete { key }];
         match api.actors.write(&bucket, ops, clock::wall()).await {
             Ok(()) => return Ok(Status::Success),
-            Err(error) if is_conflict(&error) => {}
+            Err(error) if error.is_conflict() => {}
             Err(error) => return Err(to_error(&error)),
         }
     }
@@ -287,14 +286,6 @@ fn resolve_bucket(
 
 fn malformed_request(message: String) -> ApiError {
     ApiError::new(ApiCode::MalformedRequest, message)
-}
-
-/// Whether a write was rejected because the lock did not have the expected revision.
-fn is_conflict(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected { .. }))
-    )
 }
 
 fn to_api_error(code: ApiCode, context: &str, error: &Error) -> ApiError {

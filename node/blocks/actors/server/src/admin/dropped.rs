@@ -10,13 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_base::clock;
 use callboard_machine::limits::MAX_OPS;
-use callboard_machine::partition::{ActorOp, CommandRejection, DroppedFiring};
+use callboard_machine::partition::{ActorOp, DroppedFiring};
 use callboard_types::bucket::{REPEATED_FIRINGS_STORE, StateBucket};
 use callboard_types::key_hash;
 use callboard_types::{ActorKey, Timestamp};
 use parking_lot::Mutex;
 
-use crate::owner::Error as OwnerError;
 use crate::{Actors, Error};
 
 /// How long a mark lasts if the result of its firing is never known. The firing is then listed
@@ -55,9 +54,7 @@ impl RepeatMark {
         let pending = self.set(Some(clock::wall().saturating_add(PENDING_MARK_TTL)));
         match write(actors, vec![is_absent, pending]).await {
             Ok(()) => {}
-            Err(Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected { .. }))) => {
-                return Ok(false);
-            }
+            Err(error) if error.is_conflict() => return Ok(false),
             Err(error) => return Err(format!("a dropped firing was not repeated: {error}")),
         }
 

@@ -18,7 +18,7 @@ use callboard_handler::cursor::{decode_cursor, encode_cursor};
 use callboard_handler::idempotency::{KEY_HEADERS, invalid_key};
 use callboard_handler::texts::preview;
 use callboard_http::error::{ApiCode, ApiError};
-use callboard_machine::partition::{ActorOp, CommandRejection, check_actor};
+use callboard_machine::partition::{ActorOp, check_actor};
 use callboard_raft::StateRow;
 use callboard_types::ActorKey;
 use callboard_util::human::rfc3339;
@@ -328,7 +328,7 @@ async fn retry_between_turns<F: Future<Output = Result<(), Error>>>(
         match Box::pin(change()).await {
             Ok(()) => return Ok(()),
             Err(Error::Owner(OwnerError::Refused(TurnRefusal::TurnRunning))) => {}
-            Err(Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected { .. }))) => {
+            Err(error) if error.is_conflict() => {
                 return Err(ApiError::new(
                     ApiCode::Conflict,
                     "the value has changed since it was read: read it again",

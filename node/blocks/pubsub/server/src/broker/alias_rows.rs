@@ -14,7 +14,7 @@ use callboard_admin::topics::{TopicLine, TopicList};
 use callboard_base::clock;
 use callboard_dapr::pubsub::aliases::{AliasTable, UsedNames};
 use callboard_dapr::pubsub::component::PubsubComponent;
-use callboard_machine::partition::{ActorOp, CommandRejection};
+use callboard_machine::partition::ActorOp;
 use callboard_types::{ActorKey, ShardKey};
 use futures_util::FutureExt;
 
@@ -213,9 +213,7 @@ impl AliasRows<'_> {
             .await;
         match result {
             Ok(()) => Ok(true),
-            Err(Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected { .. }))) => {
-                Ok(false)
-            }
+            Err(error) if error.is_conflict() => Ok(false),
             Err(error) => Err(error),
         }
     }
