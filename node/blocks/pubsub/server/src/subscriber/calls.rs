@@ -43,6 +43,7 @@ use tokio_util::sync::CancellationToken;
 use super::streams::TopicStream;
 use crate::actor_turns;
 use crate::actor_turns::ActorTurnOutcome;
+use crate::broker::EventAddress;
 
 const ON_EVENT: &str = "/dapr.proto.runtime.v1.AppCallback/OnTopicEvent";
 const ON_BULK: &str = "/dapr.proto.runtime.v1.AppCallback/OnBulkTopicEvent";
@@ -168,8 +169,12 @@ impl RepeatableCall for EventCall<'_> {
 
 /// Returns the error of an attempt, with the name by which operators find the event.
 fn describe_failure(event: &RoutedEvent<'_>, verdict: &AppVerdict) -> Option<String> {
-    let (shard, position) = (event.pending.shard.number, event.pending.position);
-    Some(format!("event {shard}-{position}: {}", verdict.error()?))
+    let error = verdict.error()?;
+    let address = EventAddress {
+        shard: event.pending.shard.number,
+        position: event.pending.position,
+    };
+    Some(format!("event {}: {error}", address.format()))
 }
 
 impl EventCall<'_> {

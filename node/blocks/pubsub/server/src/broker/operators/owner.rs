@@ -104,7 +104,7 @@ async fn handle_page(
                 after,
                 limit,
                 |shard, from, limit| match &retrying_of {
-                    Some(group) => read_retried(reader, shard, group, from),
+                    Some(group) => read_retried(reader, shard, group, from, limit),
                     None => read_event_lines(reader, shard, parked_of.as_deref(), from, limit),
                 },
             )
@@ -303,25 +303,31 @@ fn delayed_page(
     Ok(merge_parts(parts, limit))
 }
 
-/// Reads the first event from a position on that the group will try again, if there is one.
+/// Reads the first events from a position on that the group will try again.
 fn read_retried(
     reader: &PartitionReader,
     shard: &ShardKey,
     group: &str,
     from: u64,
+    limit: usize,
 ) -> Result<Vec<(StoredEvent, EventLine)>, StoreError> {
     let progress = reader.shard(shard)?;
-    let attempts = progress.groups.get(group).map(|group| &group.attempts);
-    let Some((position, failed)) = attempts.and_then(|attempts| attempts.range(from..).next())
-    else {
+    let Some(group) = progress.groups.get(group) else {
         return Ok(Vec::new());
     };
 
-    let mut found = read_event_lines(reader, shard, None, *position, 1)?;
-    found.retain(|(stored, _)| stored.position == *position);
-    for (stored, line) in &mut found {
-        line.attempts = failed.attempts;
-        line.retry_at = Some(rfc3339(failed.next_at.max(stored.published_at)));
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    for (&position, failed) in group.attempts.range(from..) {
+        if found.len() >= limit || bytes >= PAGE_BYTES {
+            break;
+        }
+        let first = read_event_lines(reader, shard, None, position, 1)?.pop();
+        if let Some((stored, mut line)) = first.filter(|(stored, _)| stored.position == position) {
+            line.attempts = failed.attempts;
+            line.retry_at = Some(rfc3339(failed.next_at.max(stored.published_at)));
+            bytes += stored.event.size() as u64;
+            found.push((stored, line));
+        }
     }
     Ok(found)
 }

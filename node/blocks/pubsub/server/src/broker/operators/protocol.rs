@@ -28,8 +28,8 @@ pub struct TopicFilter {
 /// Names an event within its topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EventAddress {
-    pub(super) shard: u32,
-    pub(super) position: u64,
+    pub(crate) shard: u32,
+    pub(crate) position: u64,
 }
 
 /// Which events of a topic are listed.
@@ -179,7 +179,7 @@ impl EventAddress {
         })
     }
 
-    pub(super) fn format(self) -> String {
+    pub(crate) fn format(self) -> String {
         format!("{}-{}", self.shard, self.position)
     }
 }
