@@ -306,3 +306,25 @@ async fn a_chain_through_another_actor_comes_back() {
         "came back"
     );
 }
+
+#[tokio::test]
+async fn a_chain_that_begins_in_a_reminder_or_a_timer_returns_to_its_actor() {
+    let stage = stage().await;
+    for (schedules, callback) in [("reminders", "remind"), ("timers", "timer")] {
+        let id = unique(schedules);
+        let (callback, gate) = (
+            format!("/actors/{LOOP}/{id}/method/{callback}/r"),
+            Arc::new(Gate::closed()),
+        );
+        stage.app.hold_at(&callback, &gate);
+        let path = format!("/v1.0/actors/{LOOP}/{id}/{schedules}/r");
+        let set = stage.node.post(&path).body(r#"{"dueTime":"0s"}"#);
+        set.send().await.expect_empty();
+
+        let firings = stage.app.wait_for(1, &callback, TIMEOUT).await;
+        let chain = firings[0].header(HEADER).expect("a firing carries the id");
+        let returning = enter(stage, LOOP, &id, Some(chain));
+        returning.await.expect("no panic").expect(200);
+        gate.open();
+    }
+}

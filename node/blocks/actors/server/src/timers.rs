@@ -94,7 +94,7 @@ impl TimerRunner {
         let mut span = Span::root(&mut call.headers, || {
             format!("Timer/{}", tick.actor.actor_type)
         });
-        // A timer has no calling app and no reentrancy id.
+        // A timer has no calling app, and continues no call chain.
         let (caller, chain) = ("", None);
         let watch =
             self.host

@@ -378,15 +378,11 @@ impl MailboxModel {
 
     fn admit(&mut self, actor: usize, kind: RequestKind, chain: Option<usize>) {
         let call = self.fates.len() as u64;
-        let given = chain.map(chain_name);
+        // Only a call comes with a chain.
+        let given = chain.filter(|_| kind == RequestKind::Call).map(chain_name);
         let config = config(actor);
-        let expected = self.expect(
-            actor,
-            kind,
-            given
-                .as_ref()
-                .filter(|_| kind == RequestKind::Call && config.reentrancy.enabled),
-        );
+        let reentrant = config.reentrancy.enabled && TurnKind::from(kind) != TurnKind::Exclusive;
+        let expected = self.expect(actor, kind, given.as_ref().filter(|_| reentrant));
         let request = TurnRequest {
             actor: &self.keys[actor],
             call: CallId(call),
@@ -402,7 +398,6 @@ impl MailboxModel {
             id
         });
         self.fresh += 1;
-        let reentrant = kind == RequestKind::Call && config.reentrancy.enabled;
         let chain = if reentrant {
             given.or(made.clone())
         } else {

@@ -4,7 +4,7 @@
 //! that it makes while it handles one. So a call that arrives with the id of the running turn is
 //! part of that turn: if it waited, the turn would never end. All other calls wait.
 //!
-//! No call joins a turn without a chain (reentrancy off, reminder, timer, exclusive, deactivation).
+//! No call joins a turn without a chain (reentrancy off, exclusive, deactivation).
 //! The id is not a secret and not checked: as in Dapr, a caller that sends the id of a running turn
 //! gets into it.
 //!
@@ -55,10 +55,8 @@ impl ReentrancyPolicy {
     /// Whether turns of this kind belong to a call chain at all.
     pub(super) fn applies_to(&self, kind: TurnKind) -> bool {
         match kind {
-            TurnKind::Call => self.enabled,
-            TurnKind::Reminder | TurnKind::Timer | TurnKind::Exclusive | TurnKind::Deactivate => {
-                false
-            }
+            TurnKind::Call | TurnKind::Reminder | TurnKind::Timer => self.enabled,
+            TurnKind::Exclusive | TurnKind::Deactivate => false,
         }
     }
 }

@@ -103,7 +103,7 @@ impl Default for MailboxTypeConfig {
 /// What a caller may want a turn for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestKind {
-    /// A method call; the only kind that can be part of a call chain.
+    /// A method call. It can join a call chain; a reminder and a timer can only begin one.
     Call,
     /// A firing of a reminder.
     Reminder,

@@ -413,21 +413,21 @@ fn a_depth_of_zero_still_lets_turns_run() {
 }
 
 #[test]
-fn no_call_joins_the_turn_of_a_reminder_or_timer() {
+fn a_reminder_or_timer_begins_a_chain_that_can_return() {
     for kind in [RequestKind::Reminder, RequestKind::Timer] {
         let mut table = table();
         let a = cat("a");
-        let chain = ReentrancyId::from("x");
         let request = TurnRequest {
             actor: &a,
             call: CallId(1),
             kind,
-            chain: Some(&chain),
+            chain: None,
             config: REENTRANT,
         };
-        let start = started(table.admit(T, request, || unreachable!("not a call")));
-        assert_eq!(start.chain, None);
-        queued(call_in(&mut table, &a, 2, "x"));
+        let start = started(table.admit(T, request, || ReentrancyId::from("x")));
+        assert_eq!(start.chain, Some(ReentrancyId::from("x")));
+        started(call_in(&mut table, &a, 2, "x"));
+        queued(call_in(&mut table, &a, 3, "y"));
     }
 }
 

@@ -322,7 +322,7 @@ impl ReminderRunner {
         let stats = self.context.hosts.local().stats();
         let actor = &firing.id.actor;
         let is_job = job::parse_app_id(&actor.actor_type).is_some();
-        // A reminder has no calling app and no reentrancy id.
+        // A reminder has no calling app, and continues no call chain.
         let (caller, chain) = ("", None);
         let watch = (!is_job).then(|| stats.actor_call(caller, actor, "remind", chain, &mut trace));
 
