@@ -348,6 +348,25 @@ async fn two_of_five_nodes_recover_the_cluster_together() {
     .await;
 }
 
+/// The name leads to an address at which the node does not listen, as after the restart of a pod.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_name_is_outdated_is_dialled_at_its_address_from_gossip() {
+    let first = Setup::new("first").arg("--role=storage").start().await;
+    let moved = Setup::new("moved")
+        .listen_on([127, 0, 0, 2].into())
+        .args(&["--advertise=localhost", "--role=storage"])
+        .arg(format!("--join={}", first.peer()))
+        .start()
+        .await;
+
+    eventually(TIMEOUT, "the nodes have direct links", async || {
+        let probe = moved.get("/cluster/v1/ready").timeout(TIMEOUT);
+        let is_ready = probe.send().await.status == 204;
+        (is_ready && asked(&first, "/cluster/v1/status").await["mayStop"] == true).then_some(())
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_name_is_advertised_and_dialled_unchanged() {
     let mut first = Setup::new("first")

@@ -165,7 +165,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # The copies of this node have caught up. A rolling update waits for that. The node tries for two seconds.
+          # The node has caught up, and the next one may stop. A rolling update waits for that. The node tries for two seconds.
           readinessProbe:
             httpGet: { path: /cluster/v1/ready, port: health }
             periodSeconds: 5

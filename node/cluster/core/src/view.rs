@@ -50,6 +50,8 @@ pub struct NodeReport {
     pub enrolled: Option<ViewEnrolment>,
     /// The address of its peer port: host and port.
     pub peer: Arc<str>,
+    /// The IP address and port that it has given to gossip.
+    pub gossip: Option<SocketAddr>,
     /// The namespace of its app and of the actor types in `types`.
     pub namespace: Arc<str>,
     /// The node's app, if it has one.
@@ -451,6 +453,7 @@ mod tests {
             zone: "".into(),
             role: ViewRole::Storage,
             peer: format!("10.0.0.{node}:50002").into(),
+            gossip: None,
             namespace: "default".into(),
             app: None,
             types: BTreeMap::new(),

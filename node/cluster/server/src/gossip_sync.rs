@@ -5,12 +5,15 @@
 //! Gossip is a hint: both uses tolerate stale or wrong data.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::tasks::TaskKind;
-use callboard_cluster_core::view::{ClusterView, ViewEnrolment, ViewRole};
+use callboard_cluster_core::view::{
+    ClusterView, NodePresence, NodeReport, ViewEnrolment, ViewRole,
+};
 use callboard_config::Config;
 use callboard_machine::meta::{MetaState, StoredRole};
 use callboard_network::gossip::{self, GossipHandle, MAX_SEEDS};
@@ -30,6 +33,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CAMPAIGN_INTERVAL: Duration = Duration::from_millis(75);
 /// How many enrolled gateways that are not registered, such as leaving ones, can be dialled.
 const MAX_UNREGISTERED_GATEWAYS: usize = 64;
+
+/// Returns the addresses at which to dial a node, best first. After a restart, a name service may
+/// keep the node's old address for a while. So a name is followed by the address from gossip.
+fn reported_addresses(report: &NodeReport) -> Vec<String> {
+    let is_name = report.peer.parse::<SocketAddr>().is_err();
+    let from_gossip = report
+        .gossip
+        .filter(|_| is_name && report.presence != NodePresence::Down);
+
+    let mut addresses = vec![report.peer.to_string()];
+    addresses.extend(from_gossip.map(|address| address.to_string()));
+    addresses
+}
 
 /// Passes gossip on to the links, and starts elections when a leader seems dead.
 #[derive(Clone)]
@@ -208,16 +224,13 @@ impl GossipSync {
                     .or(state.nodes.get(node).map(|record| &record.address))
                     .cloned()
             };
-            let address = match view.node(*node) {
-                Some(report) => Some(report.peer.to_string()),
-                None => registered(),
+            let mut addresses = match view.node(*node) {
+                Some(report) => reported_addresses(report),
+                None => Vec::from_iter(registered()),
             };
-            if let Some(address) = address.filter(|address| !address.is_empty()) {
-                self.joined
-                    .local
-                    .peers
-                    .directory()
-                    .set(*node, vec![address]);
+            addresses.retain(|address| !address.is_empty());
+            if !addresses.is_empty() {
+                self.joined.local.peers.directory().set(*node, addresses);
             }
         }
 

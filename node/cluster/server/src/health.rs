@@ -49,6 +49,8 @@ pub enum ReplicaFlaw {
     Stopping,
     /// Its node has found corruption in its data. It votes, but may be unable to serve.
     Corrupt,
+    /// It counts, but no node may stop yet. Only the readiness probe reports this.
+    NoSpare,
 }
 
 /// The health of one member of a group.
@@ -83,7 +85,8 @@ pub struct GroupHealth {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ProbeHistory {
     /// The node must first get its replicas. Even those without a vote must catch up, because they
-    /// may replace a lost disk.
+    /// may replace a lost disk. It also waits until the next node may stop, because a rolling update
+    /// goes on when it is ready.
     #[default]
     NeverReady,
     /// The node stays ready while it gets further replicas. Otherwise a move that gives replicas to
@@ -218,21 +221,38 @@ impl ClusterHealth {
         // A group without its majority can block all moves for ever. So meanwhile the node does not
         // wait for its replicas, and serves.
         let waits = awaits_replicas && self.has_all_majorities();
-        let flaw = self
-            .readiness_flaw(node, history)
-            .or(waits.then_some(ReplicaFlaw::Behind));
 
         let has_replicas = self
             .groups
             .iter()
             .flat_map(|group| &group.replicas)
             .any(|replica| replica.node == node);
+        let holds_rollout =
+            history == ProbeHistory::NeverReady && has_replicas && self.awaits_spare();
+        let flaw = self
+            .readiness_flaw(node, history)
+            .or(waits.then_some(ReplicaFlaw::Behind))
+            .or(holds_rollout.then_some(ReplicaFlaw::NoSpare));
+
         let history = if flaw.is_none() && has_replicas && !awaits_replicas {
             ProbeHistory::WasReady
         } else {
             history
         };
         (flaw, history)
+    }
+
+    /// Whether no node may stop, although all run and have sound disks. A node that is down, or a bad
+    /// disk, may stay so for long, and must not keep the others from serving.
+    fn awaits_spare(&self) -> bool {
+        use ReplicaFlaw::{Corrupt, NoReport, ShortDisk, SlowDisk};
+
+        let may_last = |replica: &ReplicaHealth| match replica.flaw {
+            Some(NoReport) => !self.running.contains(&replica.node),
+            flaw => matches!(flaw, Some(SlowDisk | ShortDisk | Corrupt)),
+        };
+        let mut replicas = self.groups.iter().flat_map(|group| &group.replicas);
+        !self.may_stop() && !replicas.any(may_last)
     }
 
     /// Returns why `node` is not ready, or `None` if it is ready. It is ready in spite of a flaw if

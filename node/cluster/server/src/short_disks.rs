@@ -388,6 +388,7 @@ mod tests {
             zone: "".into(),
             role: ViewRole::Storage,
             peer: "".into(),
+            gossip: None,
             namespace: "".into(),
             app: None,
             types: BTreeMap::new(),

@@ -299,6 +299,7 @@ fn build_report(participant: &SeenMember, presence: NodePresence) -> NodeReport 
             .first()
             .cloned()
             .unwrap_or_else(|| participant.gossip.to_string().into()),
+        gossip: Some(participant.gossip),
         namespace: announcement.namespace.clone(),
         app: announcement.app.clone(),
         types: if hosts_types {

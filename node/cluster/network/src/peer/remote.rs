@@ -562,13 +562,14 @@ impl RemoteNodes {
         Some(EstablishedLink { link, peer, route })
     }
 
-    /// Tries the node's addresses in order, and forgets those at which a different node responds.
+    /// Tries the node's addresses in order, and forgets those at which a different node responds. The
+    /// error is that of the best address.
     async fn dial(
         &self,
         remote: &RemoteNode,
         lane: PeerLane,
     ) -> Result<EstablishedLink, LinkDialError> {
-        let mut last_error = LinkDialError::Failed("no address is known".to_owned());
+        let mut first_error = None;
         for address in self.directory.addresses(remote.node) {
             let target = DialTarget {
                 address: &address,
@@ -594,12 +595,12 @@ impl RemoteNodes {
                     {
                         self.directory.forget(remote.node, &address);
                     }
-                    last_error = error;
+                    first_error.get_or_insert(error);
                 }
             }
         }
 
-        Err(last_error)
+        Err(first_error.unwrap_or_else(|| LinkDialError::Failed("no address is known".to_owned())))
     }
 }
 

@@ -415,7 +415,8 @@ impl ProblemSearch<'_> {
                 | ReplicaFlaw::SlowDisk
                 | ReplicaFlaw::ShortDisk
                 | ReplicaFlaw::Stopping
-                | ReplicaFlaw::Corrupt => continue,
+                | ReplicaFlaw::Corrupt
+                | ReplicaFlaw::NoSpare => continue,
             };
             let description = format!(
                 "copies on {} {state}, so they do not count",

@@ -35,6 +35,9 @@ const FIRST_CHECK_DELAY: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The delay before a survey is repeated. Probes within this time share one survey.
 const SURVEY_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long a node that could serve stays unready because no other node may stop. A firewall may
+/// cause that for ever, and then no node would be ready after a restart of all.
+const MAX_SPARE_WAIT: Duration = Duration::from_mins(10);
 /// A survey is repeated for this long while a leader changes.
 const LEADER_CHANGE_TIMEOUT: Duration = Duration::from_millis(300);
 /// How many nodes are queried at a time.
@@ -76,6 +79,8 @@ struct LastProbe {
     history: ProbeHistory,
     ended_at: Option<Instant>,
     flaw: Option<ReplicaFlaw>,
+    /// When the node first waited only for the next one to be able to stop.
+    awaits_spare_since: Option<Instant>,
 }
 
 impl ClusterSurveyor {
@@ -206,6 +211,7 @@ impl ClusterSurveyor {
                 ReplicaFlaw::ShortDisk => "the disk of this node is nearly full",
                 ReplicaFlaw::Corrupt => "the data of this node is damaged",
                 ReplicaFlaw::Stopping => "the node is stopping",
+                ReplicaFlaw::NoSpare => "no other node may stop yet: `callboard status` says why",
             };
 
             // Give up if another attempt of the same length would miss the deadline.
@@ -239,15 +245,19 @@ impl ClusterSurveyor {
         if is_stale {
             let targets = storage_nodes(&self.joined.meta.state());
             let survey = self.survey_once(targets, Groups::current_sync).await;
-            let (flaw, history) =
+            (last.flaw, last.history) =
                 survey
                     .health()
                     .probe(&survey.state, survey.local_node, last.history);
-            *last = LastProbe {
-                history,
-                ended_at: Some(clock::monotonic()),
-                flaw,
-            };
+
+            let now = clock::monotonic();
+            last.ended_at = Some(now);
+            if last.flaw == Some(ReplicaFlaw::NoSpare)
+                && now.saturating_since(*last.awaits_spare_since.get_or_insert(now))
+                    >= MAX_SPARE_WAIT
+            {
+                (last.flaw, last.history) = (None, ProbeHistory::WasReady);
+            }
         }
         last.flaw
     }

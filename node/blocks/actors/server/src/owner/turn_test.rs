@@ -466,6 +466,7 @@ fn report(node: NodeId, presence: NodePresence) -> Arc<NodeReport> {
         zone: "".into(),
         role: ViewRole::Gateway,
         peer: "".into(),
+        gossip: None,
         namespace: "default".into(),
         app: None,
         types: BTreeMap::new(),

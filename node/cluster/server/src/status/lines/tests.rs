@@ -43,6 +43,7 @@ fn heard(node: u64, presence: NodePresence) -> Arc<NodeReport> {
         zone: "".into(),
         role: SeenRole::Storage,
         peer: format!("10.0.0.{node}:50002").into(),
+        gossip: None,
         namespace: "default".into(),
         app: Some(ViewApp {
             id: "shop".into(),
@@ -963,6 +964,16 @@ fn gossip_alone_shows_a_lost_majority_but_not_for_one_dead_node() {
 }
 
 #[test]
+fn a_node_that_has_started_is_ready_only_when_the_next_one_may_stop() {
+    let mut survey = three();
+    assert!(unready(&survey, ProbeHistory::NeverReady).is_empty());
+
+    route(&mut survey, 1, 3, LinkRoute::CallBack);
+    assert_eq!(unready(&survey, ProbeHistory::NeverReady), [1, 2, 3]);
+    assert!(unready(&survey, ProbeHistory::WasReady).is_empty());
+}
+
+#[test]
 fn a_dead_node_leaves_the_others_ready() {
     assert!(unready(&down(three(), &[3]), ProbeHistory::NeverReady).is_empty());
     assert!(
@@ -1021,7 +1032,7 @@ fn one_of_two_nodes_may_be_stopped_when_the_copy_without_a_vote_is_current() {
     );
     copy(&mut survey, 1).members[1].matched = 1;
     assert!(!survey.summary().may_stop);
-    assert_eq!(unready(&survey, ProbeHistory::NeverReady), [2]);
+    assert_eq!(unready(&survey, ProbeHistory::NeverReady), [1, 2]);
     assert!(
         unready(&survey, ProbeHistory::WasReady).is_empty(),
         "a node that serves stays ready during a move"

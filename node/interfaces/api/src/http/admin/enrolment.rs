@@ -297,6 +297,7 @@ mod tests {
                 proof: Some(ProofId(node)),
             }),
             peer: "".into(),
+            gossip: None,
             namespace: "dev".into(),
             app: None,
             types: BTreeMap::new(),
