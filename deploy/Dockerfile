@@ -30,7 +30,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
     && if [ -n "$PGO" ]; then .ci/pgo && install /cache/target/shipped/callboard /built/bin/; fi \
     && mkdir /built/data
 
-FROM gcr.io/distroless/cc-debian12 AS node
+FROM gcr.io/distroless/cc-debian13 AS node
 COPY --from=build /built/bin/callboard /built/bin/callboard-bench /usr/local/bin/
 COPY --from=build /built/doc /usr/share/doc/callboard
 # A new volume takes over the owner of the folder that it covers.

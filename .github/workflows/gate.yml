@@ -23,14 +23,14 @@ jobs:
       # The fault tests make network namespaces and mount small disks. The nodes that they kill need an init process.
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
           go-version-file: tests/sdk/go/go.mod
           cache: false
-      - uses: actions/setup-node@v5
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
       - uses: actions/setup-java@v5
@@ -38,7 +38,7 @@ jobs:
           distribution: temurin
           java-version: 25
       # The builds of setup-python need a newer C library than the container has.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
           environment-name: gate
@@ -47,7 +47,7 @@ jobs:
       - run: rustup component add clippy rustfmt
       - run: git config --global --add safe.directory "$PWD"
       # RocksDB, the compiled libraries and the tools. A checkout has new file times, so our own crates compile again.
-      - uses: actions/cache@v4
+      - uses: actions/cache@v6
         with:
           path: |
             ~/.cache/callboard
@@ -61,11 +61,11 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
-      - uses: actions/cache@v4
+      - uses: actions/cache@v6
         with:
           path: |
             ~/.cache/callboard

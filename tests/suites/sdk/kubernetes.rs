@@ -730,6 +730,10 @@ async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster()
         (&json!("daprd"), &json!("Always"))
     );
     let monitor = plane.get("board", "podmonitor callboard-sidecars");
+    assert_eq!(
+        monitor["spec"]["podMetricsEndpoints"][0]["honorLabels"],
+        true
+    );
     assert!(selects(&monitor["spec"]["selector"]["matchLabels"], &pod));
     assert_eq!(
         named(

@@ -13,6 +13,8 @@ spec:
   podMetricsEndpoints:
     - port: metrics
       interval: {{ .Values.monitoring.interval }}
+      # Keeps the label `namespace` of the metrics, which is that of the app.
+      honorLabels: true
       # The alarms know the nodes by this name.
       relabelings: [{ action: replace, targetLabel: job, replacement: callboard }]
 ---
@@ -28,6 +30,7 @@ spec:
     matchLabels: { callboard/sidecar-of: {{ include "callboard.id" . }} }
   podMetricsEndpoints:
     - port: dapr-metrics
+      honorLabels: true
       interval: {{ .Values.monitoring.interval }}
       relabelings: [{ action: replace, targetLabel: job, replacement: callboard }]
 ---
