@@ -2,7 +2,7 @@
 
 use callboard_dapr::actor_config::{self, MAX_TYPES, MAX_WARNINGS};
 use callboard_dapr::reminder::schedule::Schedule;
-use callboard_dapr::reminder::{ReminderRequest, ReminderView, callback_body};
+use callboard_dapr::reminder::{ReminderRequest, ScheduleView, callback_body};
 use callboard_types::Timestamp;
 use callboard_util::parse::duration::parse_period;
 use callboard_util::parse::names;
@@ -52,13 +52,14 @@ pub fn dapr_reminder(data: &[u8]) {
         return;
     };
     let _ = request.plan(NOW);
-    let view = ReminderView {
+    let view = ScheduleView {
         actor_type: "T",
         actor_id: "I",
         data: request.data.as_deref(),
         due_time: &request.due_time,
         period: &request.period,
         ttl: &request.ttl,
+        callback: "",
         policy: request.policy,
     };
     let json = |text: &[u8]| serde_json::from_slice::<&RawValue>(text).is_ok();

@@ -214,6 +214,17 @@ async fn a_timer_ends_on_its_node_when_another_node_deletes_or_replaces_it() {
         .await
         .expect_empty();
     set(1, "replaced", "2h").await;
+    // A read does not wait for the notices.
+    for at in [0, 1] {
+        let list = cluster.node(at).get(&format!("{}/timers", actor("felix")));
+        assert_eq!(
+            crate::statistics::columns(
+                &list.send().await.expect(200).json()["timers"],
+                &["/name", "/period"]
+            ),
+            json!([["kept", "@every 1h0m0s"], ["replaced", "@every 2h0m0s"]])
+        );
+    }
     wait_for_periods(&["1h", "2h"]).await;
 
     cluster

@@ -35,6 +35,8 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
     ("DELETE", "/v1.0/actors/Cart/a/reminders/nag", APPS),
     ("GET", "/v1.0/actors/Cart/a/reminders", APPS),
     ("PUT", "/v1.0/actors/Cart/a/timers/tick", APPS),
+    ("GET", "/v1.0/actors/Cart/a/timers/tick", APPS),
+    ("GET", "/v1.0/actors/Cart/a/timers", APPS),
     ("DELETE", "/v1.0/actors/Cart/a/timers/tick", APPS),
     ("DELETE", "/v1.0/actors/Cart/a", APPS),
     ("GET", "/v1.0/state/statestore/tea", APPS),

@@ -27,6 +27,13 @@ const LITTLE_MEMORY: &str = "--max-body-memory=32Mi";
 /// By how much the memory of such a node may grow. Without its budget, it needs twice as much.
 const MAX_GROWTH: u64 = 200 << 20;
 
+/// The system refuses such a node more memory than 1.4 GB, and more descriptors than 20,000.
+const CAPPED: [&str; 3] = ["prlimit", "--data=1400000000", "--nofile=20000:20000"];
+
+fn with_little_memory(setup: Setup) -> Setup {
+    setup.arg(LITTLE_MEMORY).wrapped_by(&CAPPED[..2])
+}
+
 /// Sends a request, and reads nothing.
 async fn send_only(server: SocketAddr, verb: &str, path: &str, body: &str) -> TcpStream {
     let mut stream = TcpStream::connect(server).await.expect("connect");
@@ -58,7 +65,7 @@ async fn clients_that_do_not_read_lose_their_responses_and_others_are_served() {
         std::future::ready(Reply::ok().body(photo.clone()))
     });
     let routes = json!({ "routes": { "/cats": "actor:Cat" } });
-    let edge = IngressNode::start(&routes, |setup| setup.app(&app).arg(LITTLE_MEMORY)).await;
+    let edge = IngressNode::start(&routes, |setup| with_little_memory(setup.app(&app))).await;
     let before = reset_peak_memory(edge.node.id());
 
     let mut silent = Vec::new();
@@ -67,7 +74,8 @@ async fn clients_that_do_not_read_lose_their_responses_and_others_are_served() {
     }
     app.wait_for(CLIENTS, "/actors/Cat/", TIMEOUT).await;
 
-    let upload = edge.post("/cats/felix/photo").body(vec![b'x'; 1_000_000]);
+    // Unread responses take no memory from requests, even before their clients count as stalled.
+    let upload = edge.post("/cats/felix/photo").body(vec![b'x'; 4_000_000]);
     assert_eq!(upload.send().await.expect(200).body.len(), PHOTO_BYTES);
     let growth = peak_memory(edge.node.id()) - before;
     assert!(growth < MAX_GROWTH, "{growth}");
@@ -76,7 +84,7 @@ async fn clients_that_do_not_read_lose_their_responses_and_others_are_served() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bulk_reads_that_nobody_reads_stay_within_the_budget() {
-    let node = Setup::default().arg(LITTLE_MEMORY).ready().await;
+    let node = with_little_memory(Setup::default()).ready().await;
     let item = json!([{ "key": "large", "value": "x".repeat(1_000_000) }]);
     let save = node.post("/v1.0/state/statestore").json(&item);
     save.send().await.expect_empty();
@@ -104,7 +112,7 @@ async fn bulk_reads_that_nobody_reads_stay_within_the_budget() {
 async fn large_timers_are_refused_and_large_reminders_wait_beyond_their_share_of_the_memory() {
     let (app, gate) = (App::hosting(&["Cat"]).await, Arc::new(Gate::closed()));
     app.hold_at("/actors/Cat/", &gate);
-    let node = Setup::default().app(&app).arg(LITTLE_MEMORY).ready().await;
+    let node = with_little_memory(Setup::default().app(&app)).ready().await;
     let schedule = |due| json!({ "dueTime": due, "data": "x".repeat(1_000_000) });
 
     let set_timer = async |name: usize| {
@@ -116,6 +124,12 @@ async fn large_timers_are_refused_and_large_reminders_wait_beyond_their_share_of
     }
     let refused = set_timer(8).await;
     refused.expect_error(500, "ERR_ACTOR_TIMER_CREATE", "--max-body-memory");
+    let list = node.get("/v1.0/actors/Cat/felix/timers").send().await;
+    list.expect_error(500, "ERR_ACTOR_TIMER_LIST", "read them by name");
+    node.get("/v1.0/actors/Cat/felix/timers/0")
+        .send()
+        .await
+        .expect(200);
 
     for id in 0..20 {
         node.remind("Cat", &id.to_string(), "feed", schedule("0s"))
@@ -160,7 +174,6 @@ async fn open_events(server: SocketAddr, path: &str) -> Result<TcpStream, String
 /// Its parts run one after the other, because this process has no descriptors for both.
 #[tokio::test(flavor = "multi_thread")]
 async fn twenty_thousand_descriptors_suffice_for_five_thousand_streams_and_for_nested_calls() {
-    const FILES: [&str; 2] = ["prlimit", "--nofile=20000:20000"];
     const CALLERS: usize = 1_200;
     if getrlimit(Resource::Nofile)
         .maximum
@@ -173,7 +186,7 @@ async fn twenty_thousand_descriptors_suffice_for_five_thousand_streams_and_for_n
 
     let app = streaming_app().await;
     let routes = json!({ "routes": { "/shop": "app:edge" } });
-    let edge = IngressNode::start(&routes, |setup| setup.app(&app).wrapped_by(&FILES)).await;
+    let edge = IngressNode::start(&routes, |setup| setup.app(&app).wrapped_by(&CAPPED)).await;
     let mut streams = Vec::new();
     for _ in 0..50 {
         let opened = (0..100).map(|_| open_events(edge.address(), "/shop/events"));
@@ -196,7 +209,7 @@ async fn twenty_thousand_descriptors_suffice_for_five_thousand_streams_and_for_n
 
     // All turns run before the first of them calls another actor.
     let (app, gate) = (App::hosting(&["Cat"]).await, Arc::new(Gate::closed()));
-    let node = Setup::default().app(&app).wrapped_by(&FILES).ready().await;
+    let node = Setup::default().app(&app).wrapped_by(&CAPPED).ready().await;
     let (api, of_app) = (node.http(), gate.clone());
     app.on("/actors/Cat/outer-", move |call| {
         let gate = of_app.clone();

@@ -232,7 +232,12 @@ impl DaprApis {
             .transpose()?;
 
         Ok(Self {
-            actors: ActorApi::new(context.clone(), actors.clone(), invoker.calls().clone()),
+            actors: ActorApi::new(
+                context.clone(),
+                actors.clone(),
+                invoker.calls().clone(),
+                node.cluster.queries.clone(),
+            ),
             state: state.clone(),
             pubsub,
             workflows: WorkflowApi::new(context.clone(), actors.clone(), workflows.clone()),

@@ -9,6 +9,7 @@
 //! and `liveness` watch the app.
 
 pub mod bindings;
+mod call_timeouts;
 pub mod events;
 mod grpc;
 pub mod jobs;
@@ -129,6 +130,8 @@ pub(crate) struct AppChannelInner {
     unanswered_since: AtomicU64,
     /// The types named by `--commit-at-turn-end`. Unset if there are none.
     commit_at_turn_end: OnceLock<Vec<String>>,
+    /// The resources with the app's Resiliency policies.
+    resiliency: OnceLock<Arc<LiveResources>>,
     grants: Mutex<TypeGrants>,
     /// The receiver of cron binding ticks. It owns this channel, so the reference is weak.
     tick_receiver: OnceLock<Weak<dyn TickReceiver>>,
@@ -189,6 +192,7 @@ impl AppChannel {
             missed_type_at: AtomicU64::new(0),
             unanswered_since: AtomicU64::new(Instant::MAX.0),
             commit_at_turn_end: OnceLock::new(),
+            resiliency: OnceLock::new(),
             grants: Mutex::default(),
             tick_receiver: OnceLock::new(),
             callback_routes: CallbackRoutes::default(),
@@ -867,14 +871,14 @@ impl AppChannelInner {
         self.view.send_replace(view);
     }
 
-    /// Publishes the view after a change of the app's streams, its grants or `commit_at_turn_end`.
+    /// Publishes the view after a change of the app's streams, or of what the node adds to its types.
     fn publish_view(&self) {
         let state = self.state.lock();
         self.view.send_replace(self.effective_view(&state));
     }
 
-    /// Builds the view to publish: the reported view, with `--commit-at-turn-end` and the grants
-    /// applied to its types.
+    /// Builds the view to publish: the reported view, with `--commit-at-turn-end`, the timeouts and
+    /// the grants applied to its types.
     fn effective_view(&self, state: &AppState) -> AppView {
         let mut view = self.reported_view(state);
         if let (Some(names), Some(hosted)) = (self.commit_at_turn_end.get(), &mut view.hosted) {
@@ -886,6 +890,12 @@ impl AppChannelInner {
                      turn its reentrancy off, or take it out of --commit-at-turn-end"
                 );
             }
+            *hosted = Arc::new(types);
+        }
+
+        if let Some(hosted) = &mut view.hosted
+            && let Some(types) = self.apply_call_timeouts(hosted)
+        {
             *hosted = Arc::new(types);
         }
 

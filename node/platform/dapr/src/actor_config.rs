@@ -118,6 +118,9 @@ pub struct ActorTypeConfig {
     /// Whether the writes of a turn commit together at its end. It comes from the node's flag, not
     /// from the document.
     pub commit_at_turn_end: bool,
+    /// How long a caller waits for a turn that has begun. It comes from the app's Resiliency
+    /// policies.
+    pub call_timeout: Option<Duration>,
 }
 
 impl Default for ActorTypeConfig {
@@ -128,6 +131,7 @@ impl Default for ActorTypeConfig {
             drain_rebalanced: true,
             reentrancy: ReentrancyConfig::default(),
             commit_at_turn_end: false,
+            call_timeout: None,
         }
     }
 }
@@ -332,6 +336,7 @@ impl TypeSettings {
             drain_rebalanced,
             reentrancy: self.reentrancy(warnings),
             commit_at_turn_end: false,
+            call_timeout: None,
         })
     }
 
@@ -358,6 +363,7 @@ impl TypeSettings {
             drain_rebalanced,
             reentrancy: self.reentrancy(warnings),
             commit_at_turn_end: false,
+            call_timeout: None,
         }
     }
 
@@ -422,6 +428,7 @@ fn digest(types: &BTreeMap<Arc<str>, ActorTypeConfig>) -> u64 {
             drain_rebalanced,
             reentrancy,
             commit_at_turn_end,
+            call_timeout,
         } = config;
 
         hasher.update(&(name.len() as u64).to_le_bytes());
@@ -436,6 +443,9 @@ fn digest(types: &BTreeMap<Arc<str>, ActorTypeConfig>) -> u64 {
         let mode = u8::from(reentrancy.enabled) + 2 * u8::from(*commit_at_turn_end);
         hasher.update(&[u8::from(*drain_rebalanced), mode]);
         hasher.update(&reentrancy.max_stack_depth.to_le_bytes());
+        if let Some(timeout) = call_timeout {
+            hasher.update(&timeout.as_nanos().to_le_bytes());
+        }
     }
     hasher.digest()
 }

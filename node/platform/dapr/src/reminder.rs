@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_types::{FailurePolicy, Timestamp};
-use callboard_util::parse::duration::{self, parse_period};
+use callboard_util::parse::duration::{self, RepeatPeriod, parse_go_duration, parse_period};
 use callboard_util::parse::json::{self, JsonFields, compact, quoted};
 use serde_json::value::RawValue;
 
@@ -126,7 +126,7 @@ impl ReminderRequest {
         Ok(Self {
             data: data_member(&fields),
             due_time: fields.string("dueTime")?.unwrap_or_default(),
-            period: fields.string("period")?.unwrap_or_default(),
+            period: period_member(&fields)?,
             ttl: fields.string("ttl")?.unwrap_or_default(),
             overwrite: fields.bool("overwrite")?.unwrap_or(true),
             policy: parse_failure_policy(&fields)?,
@@ -313,10 +313,34 @@ pub fn policy_json(policy: FailurePolicy) -> serde_json::Value {
     }
 }
 
-/// A reminder as its GET and its listing show it. What they show can be registered again, and gives
-/// the same schedule.
+/// Reads the `period` of a reminder or a timer, together with the `repeats` that a [`ScheduleView`]
+/// has beside it.
+///
+/// # Errors
+///
+/// One of the two members has the wrong type.
+pub fn period_member(fields: &JsonFields<'_>) -> Result<String, json::Error> {
+    let period = fields.string("period")?.unwrap_or_default();
+    Ok(match fields.integer("repeats")?.map(u64::try_from) {
+        Some(Ok(repeats @ 1..)) if !period.is_empty() => period_with_repeats(&period, repeats),
+        _ => period,
+    })
+}
+
+/// Limits a period such as `@every 1m30s` or `P1M` to a number of firings.
+pub fn period_with_repeats(period: &str, repeats: u64) -> String {
+    let interval = period.strip_prefix("@every ").unwrap_or(period);
+    match parse_go_duration(interval).map(|span| (span.as_secs(), span.subsec_micros())) {
+        Ok((seconds, 0)) => format!("R{repeats}/PT{seconds}S"),
+        Ok((seconds, micros)) => format!("R{repeats}/PT{seconds}.{micros:06}S"),
+        Err(_) => format!("R{repeats}/{interval}"),
+    }
+}
+
+/// A reminder or a timer as its GET and its listing show it. Its JSON can be registered again, and
+/// gives the same schedule.
 #[derive(Debug, Clone, Copy)]
-pub struct ReminderView<'a> {
+pub struct ScheduleView<'a> {
     /// The `actorType` member.
     pub actor_type: &'a str,
     /// The `actorID` member.
@@ -325,30 +349,33 @@ pub struct ReminderView<'a> {
     pub data: Option<&'a [u8]>,
     /// The due time as registered.
     pub due_time: &'a str,
-    /// The period as registered. [`ReminderView::period`] returns the form that is displayed.
+    /// The period as registered. [`ScheduleView::period`] returns the form that is displayed.
     pub period: &'a str,
     /// The ttl as registered. Omitted if empty.
     pub ttl: &'a str,
-    /// The failure policy. Omitted if it is the default.
+    /// The callback of a timer. Omitted if empty.
+    pub callback: &'a str,
+    /// The failure policy of a reminder. Omitted if it is the default.
     pub policy: FailurePolicy,
 }
 
-impl ReminderView<'_> {
-    /// Formats the period as `@every <Go duration>`, as Dapr does. A period that this form cannot
-    /// express is returned as given: one with a number of firings, or with months. A negative
-    /// period means no repetition, as zero does.
+impl ScheduleView<'_> {
+    /// Formats the period as `@every <Go duration>`, as Dapr does, and without its number of firings,
+    /// which SDKs cannot parse. An interval that this form cannot express, such as months, is
+    /// returned as given. A negative period means no repetition, as zero does.
     pub fn period(&self) -> Option<String> {
-        let period = parse_period(self.period).ok()??;
-        if period.interval.is_negative() {
+        let RepeatPeriod { interval, .. } = parse_period(self.period).ok()??;
+        if interval.is_negative() || interval.is_zero() {
             return Some("@every 0s".to_owned());
         }
 
-        let every = period
-            .interval
-            .to_go_string()
-            .map(|text| format!("@every {text}"));
-        let lossless = every.filter(|text| parse_period(text) == Ok(Some(period)));
-        Some(lossless.unwrap_or_else(|| self.period.to_owned()))
+        let endless = RepeatPeriod {
+            interval,
+            repeats: None,
+        };
+        let every = interval.to_go_string().map(|text| format!("@every {text}"));
+        let lossless = every.filter(|text| parse_period(text) == Ok(Some(endless)));
+        lossless.or_else(|| self.period.rsplit('/').next().map(str::to_owned))
     }
 
     /// Renders the JSON object, without members that are absent.
@@ -371,8 +398,18 @@ impl ReminderView<'_> {
         if let Some(period) = self.period() {
             push_member("period", &quoted(&period));
         }
+        if let Ok(Some(RepeatPeriod {
+            repeats: Some(repeats),
+            ..
+        })) = parse_period(self.period)
+        {
+            push_member("repeats", &repeats.to_string());
+        }
         if !self.ttl.is_empty() {
             push_member("ttl", &quoted(self.ttl));
+        }
+        if !self.callback.is_empty() {
+            push_member("callback", &quoted(self.callback));
         }
         if self.policy != FailurePolicy::default() {
             push_member("failurePolicy", &policy_json(self.policy).to_string());

@@ -126,6 +126,10 @@ codes! {
     ActorReminderNotFound = "ERR_ACTOR_REMINDER_NOT_FOUND", NOT_FOUND, NotFound;
     ActorReminderAlreadyExists = "ERR_ACTOR_REMINDER_ALREADY_EXISTS", CONFLICT, AlreadyExists;
     ActorTimerCreate = "ERR_ACTOR_TIMER_CREATE", INTERNAL_SERVER_ERROR, Internal;
+    ActorTimerGet = "ERR_ACTOR_TIMER_GET", INTERNAL_SERVER_ERROR, Internal;
+    ActorTimerList = "ERR_ACTOR_TIMER_LIST", INTERNAL_SERVER_ERROR, Internal;
+    ActorTimerNonHosted = "ERR_ACTOR_TIMER_NON_HOSTED", FORBIDDEN, PermissionDenied;
+    ActorTimerNotFound = "ERR_ACTOR_TIMER_NOT_FOUND", NOT_FOUND, NotFound;
     ActorTypeReserved = "ERR_ACTOR_TYPE_RESERVED", FORBIDDEN, PermissionDenied;
     ActorNoAppChannel = "ERR_ACTOR_NO_APP_CHANNEL", BAD_REQUEST, Unavailable;
     ActorStackDepth = "ERR_ACTOR_STACK_DEPTH", INTERNAL_SERVER_ERROR, ResourceExhausted;

@@ -43,6 +43,7 @@ pub fn start_app(joined: &JoinedNode) -> AppChannel {
         metrics,
     )
     .with_commit_at_turn_end(config.commit_at_turn_end.clone())
+    .with_call_timeouts(joined.local.process.resources.clone())
     .with_pipeline(joined.local.process.resources.clone());
 
     if config

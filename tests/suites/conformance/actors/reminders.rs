@@ -203,7 +203,10 @@ async fn a_reminder_that_is_read_and_registered_again_is_unchanged() {
     let stage = stage().await;
     let id = unique("copy");
     for (given, period) in [
-        (json!({"period": "R5/PT1H30M", "ttl": "10h"}), "R5/PT1H30M"),
+        (
+            json!({"period": "PT1H30M", "repeats": 5, "ttl": "10h"}),
+            "@every 1h30m0s",
+        ),
         (
             json!({"dueTime": "1h", "period": "90s", "data": [1], "failurePolicy": {"drop": {}}}),
             "@every 1m30s",
@@ -636,21 +639,4 @@ async fn a_callback_may_register_its_own_name_again() {
         async || stage.app.count(&callback(&id, "r")),
     )
     .await;
-}
-
-/// dapr.md 4: a reminder's callback belongs to no call chain, so it has no id with which a call
-/// could come back.
-#[tokio::test]
-async fn a_reminder_callback_carries_no_reentrancy_id() {
-    let stage = stage().await;
-    let id = unique("nochain");
-    stage
-        .node
-        .remind("loop", &id, "r", json!({"dueTime": "0s"}))
-        .await;
-    let calls = stage
-        .app
-        .wait_for(1, &format!("/actors/loop/{id}/method/remind/r"), TIMEOUT)
-        .await;
-    assert_eq!(calls[0].header("dapr-reentrancy-id"), None);
 }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use callboard_proto::dapr::runtime::{GetActorTimerRequest, ListActorTimersRequest};
 use callboard_tests::app::App;
 use callboard_tests::node::Setup;
 use callboard_tests::time_limit;
@@ -276,4 +277,59 @@ async fn a_timer_of_a_type_that_is_not_hosted_is_500_and_deleting_it_204() {
         .send()
         .await
         .expect_empty();
+}
+
+#[tokio::test]
+async fn timers_are_read_and_listed_over_http_and_grpc() {
+    let stage = stage().await;
+    let id = unique("read");
+    let given = json!({
+        "dueTime": "1h", "period": "R3/PT10S", "ttl": "2h", "callback": "purr", "data": {"n": 1},
+    });
+    set(&id, "b", given).await;
+    for name in ["a", "deleted"] {
+        set(&id, name, json!({"dueTime": "1h"})).await;
+    }
+    unset(&id, "deleted").await;
+
+    let get = async |kind: &str, rest: &str| {
+        let path = format!("/v1.0/actors/{kind}/{id}/timers{rest}");
+        stage.node.get(&path).send().await
+    };
+    let mut b = json!({
+        "actorType": CAT, "actorID": id, "dueTime": "1h", "period": "@every 10s", "repeats": 3,
+        "ttl": "2h", "callback": "purr", "data": {"n": 1},
+    });
+    assert_eq!(get(CAT, "/b").await.expect(200).json(), b);
+    b["name"] = "b".into();
+    let a = json!({"name": "a", "actorType": CAT, "actorID": id, "dueTime": "1h"});
+    assert_eq!(
+        get(CAT, "").await.expect(200).json(),
+        json!({"timers": [a, b]})
+    );
+    let deleted = get(CAT, "/deleted").await;
+    deleted.expect_error(404, "ERR_ACTOR_TIMER_NOT_FOUND", "deleted");
+    let unhosted = get("nobody", "").await;
+    unhosted.expect_error(403, "ERR_ACTOR_TIMER_NON_HOSTED", "hosted actor types");
+
+    let mut client = callboard_tests::grpc::client(&stage.node).await;
+    let (actor_type, actor_id) = (CAT.to_owned(), id.clone());
+    let request = GetActorTimerRequest {
+        actor_type: actor_type.clone(),
+        actor_id: actor_id.clone(),
+        name: "b".to_owned(),
+    };
+    let b = client.get_actor_timer(request).await.unwrap().into_inner();
+    assert_eq!((b.period(), b.callback()), ("@every 10s", "purr"));
+    let request = ListActorTimersRequest {
+        actor_type,
+        actor_id,
+    };
+    let listed = client
+        .list_actor_timers(request)
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!(listed.timers.len(), 2);
+    assert_eq!(listed.timers[1].timer, Some(b));
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_tests::app::{App, Reply};
 use callboard_tests::grpc::{call, client};
-use callboard_tests::wait::{Gate, TIMEOUT, busy};
+use callboard_tests::node::{Setup, document};
+use callboard_tests::wait::{Gate, TIMEOUT, busy, eventually};
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -117,10 +118,8 @@ async fn an_answer_whose_body_comes_later_but_in_time_is_whole() {
     let app = App::hosting(&["cat"]).await;
     let policies = json!({"timeouts": {"long": "20s"}});
     let spec = json!({"policies": policies, "targets": {"actors": {"cat": {"timeout": "long"}}}});
-    let yaml = callboard_tests::node::document("Resiliency", "late", spec);
-    let setup = callboard_tests::node::Setup::default()
-        .app(&app)
-        .arg("--app-protocol=h2c");
+    let yaml = document("Resiliency", "late", spec);
+    let setup = Setup::default().app(&app).arg("--app-protocol=h2c");
     let node = setup.resource("late.yaml", &yaml).ready().await;
     app.on("/actors/cat/", async |_| {
         let (reply, sender) = Reply::ok().stream();
@@ -169,4 +168,34 @@ async fn an_open_breaker_of_one_actor_lets_others_of_its_type_through() {
         node.call("cat", "good", "foo").await.expect(others);
         node.call("dog", "good", "foo").await.expect(200);
     }
+}
+
+#[tokio::test]
+async fn the_timeout_of_the_hosting_app_ends_the_calls_of_other_apps() {
+    static GATE: Gate = Gate::closed();
+    let app = App::hosting(&["cat", "dog"]).await;
+    app.on("/actors/cat/a/method/slow", async |_| {
+        GATE.enter().await;
+        Reply::ok()
+    });
+    // The owner is neither the host nor the caller's app.
+    let storage = Setup::new("storage").arg("--role=storage").ready().await;
+    let join = format!("--join={}", storage.peer());
+    let policies = json!({"timeouts": {"short": "200ms"}});
+    let resiliency = document(
+        "Resiliency",
+        "own",
+        of_cats(policies, json!({"timeout": "short"})),
+    );
+    let host = Setup::new("shop").app(&app).arg(join.clone());
+    let _host = host.resource("resiliency.yaml", &resiliency).ready().await;
+    let caller = Setup::new("caller").arg(join).ready().await;
+    eventually(TIMEOUT, "the caller reaches the host", async || {
+        (caller.call("dog", "a", "foo").await.status == 200).then_some(())
+    })
+    .await;
+
+    let late = caller.call("cat", "a", "slow").await;
+    late.expect_error(500, "ERR_ACTOR_INVOKE_METHOD", "context deadline exceeded");
+    GATE.open();
 }

@@ -22,8 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_dapr::reminder::data_member;
 use callboard_dapr::reminder::schedule::{self, Schedule};
+use callboard_dapr::reminder::{data_member, period_member};
 use callboard_types::{ActorKey, ErrorClass, Timestamp};
 use callboard_util::parse::json::{self, JsonFields, quoted};
 
@@ -91,7 +91,7 @@ impl TimerRequest {
             data: data_member(&fields),
             callback: fields.string("callback")?.unwrap_or_default(),
             due_time: fields.string("dueTime")?.unwrap_or_default(),
-            period: fields.string("period")?.unwrap_or_default(),
+            period: period_member(&fields)?,
             ttl: fields.string("ttl")?.unwrap_or_default(),
         })
     }
@@ -439,6 +439,15 @@ impl TimerTable {
                 (!entry.is_in_flight).then_some(entry.due),
             )
         })
+    }
+
+    /// Lists the timers of an actor: name, instance number and registration.
+    pub fn registrations(
+        &self,
+        actor: &ActorKey,
+    ) -> impl Iterator<Item = (&str, u64, &Arc<TimerRequest>)> {
+        let timers = self.timers.get(actor).into_iter().flatten();
+        timers.map(|(name, entry)| (&**name, entry.instance, &entry.request))
     }
 
     /// How many timers the actors of each type have.

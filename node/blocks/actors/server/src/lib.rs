@@ -207,6 +207,7 @@ mod starting;
 mod stop_flags;
 pub mod store_handover;
 mod timer_notices;
+mod timer_reads;
 mod timers;
 mod type_registrar;
 mod unhosted;

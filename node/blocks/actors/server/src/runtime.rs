@@ -65,6 +65,7 @@ use crate::protocol::{
 use crate::router::ActorRouter;
 use crate::stop_flags::StopFlags;
 use crate::timer_notices::{EndedTimers, TimerNotices};
+use crate::timer_reads::{RegisteredTimer, TimerQuery};
 use crate::timers::TimerRunner;
 use crate::type_registrar::TypeRegistrar;
 use crate::unhosted::{UnhostedTypes, WaitingWork};
@@ -925,6 +926,24 @@ impl Actors {
         self.announce_ended_timer(actor, name, clock::wall());
     }
 
+    /// Returns the actor's timer of this name, or all its timers, from all hosts of its type.
+    ///
+    /// # Errors
+    ///
+    /// A host has not responded.
+    pub(crate) async fn read_timers(
+        &self,
+        actor: &ActorKey,
+        name: Option<&str>,
+        queries: &NodeQueryClient,
+    ) -> Result<BTreeMap<String, RegisteredTimer>, String> {
+        let others = self.inner.router.catalog.other_hosts(actor);
+        let query = TimerQuery::new(actor, name);
+        query
+            .gather(self.inner.host.timers(), others, queries)
+            .await
+    }
+
     fn announce_ended_timer(&self, actor: &ActorKey, name: &str, at: Timestamp) {
         if self.inner.router.catalog.was_hosted_elsewhere(actor) {
             self.inner.timer_notices.announce(actor, Some(name), at);
@@ -1104,9 +1123,11 @@ impl Actors {
             partitions: self.inner.router.partitions.clone(),
         };
         let timers = self.inner.host.timers().clone();
+        let read = timers.clone();
         reporter
             .serve(handlers)
             .serve_query(move |ended: EndedTimers| ended.apply(&timers))
+            .serve_query(move |query: TimerQuery| query.respond(&read))
             .serve_from(&self.inner.router, ActorRouter::handle_forwarded)
             .serve_from(&self.inner.gatherer, RowGatherer::handle_scan)
             .serve(&self.loader(), BatchLoader::handle_load)

@@ -106,6 +106,7 @@ fn a_block_replaces_and_does_not_merge() {
                 max_stack_depth: 5
             },
             commit_at_turn_end: false,
+            call_timeout: None,
         }
     );
     assert_eq!(
@@ -119,6 +120,7 @@ fn a_block_replaces_and_does_not_merge() {
                 max_stack_depth: 23
             },
             commit_at_turn_end: false,
+            call_timeout: None,
         }
     );
 }

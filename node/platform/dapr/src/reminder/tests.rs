@@ -15,13 +15,14 @@ fn policy(body: &str) -> Result<FailurePolicy, json::Error> {
 }
 
 fn view(request: &ReminderRequest) -> String {
-    ReminderView {
+    ScheduleView {
         actor_type: "foo",
         actor_id: "1234",
         data: request.data.as_deref(),
         due_time: &request.due_time,
         period: &request.period,
         ttl: &request.ttl,
+        callback: "",
         policy: request.policy,
     }
     .to_json()
@@ -280,22 +281,24 @@ fn a_view_shows_what_dapr_shows() {
 }
 
 #[test]
-fn a_period_with_repeats_or_months_is_shown_as_given() {
+fn a_period_is_shown_as_sdks_parse_it_and_can_be_registered_again() {
     for (given, shown) in [
-        ("1s", "@every 1s"),
-        ("P1D", "@every 24h0m0s"),
-        ("-1s", "@every 0s"),
-        ("R5/PT1M", "R5/PT1M"),
-        ("R5", "R5"),
-        ("R5/P1M", "R5/P1M"),
-        ("P1Y", "P1Y"),
-        ("P99999W", "P99999W"),
+        ("1s", r#""@every 1s""#),
+        ("P1D", r#""@every 24h0m0s""#),
+        ("-1s", r#""@every 0s""#),
+        ("R5/PT1M", r#""@every 1m0s","repeats":5"#),
+        ("R2/PT0.25S", r#""@every 250ms","repeats":2"#),
+        ("R5", r#""@every 0s","repeats":5"#),
+        ("R5/P1M", r#""P1M","repeats":5"#),
+        ("P1Y", r#""P1Y""#),
+        ("P99999W", r#""P99999W""#),
     ] {
-        let view = view(&request(&format!(r#"{{"period":"{given}"}}"#)));
+        let first = view(&request(&format!(r#"{{"period":"{given}"}}"#)));
         assert_eq!(
-            view,
-            format!(r#"{{"actorID":"1234","actorType":"foo","period":"{shown}"}}"#)
+            first,
+            format!(r#"{{"actorID":"1234","actorType":"foo","period":{shown}}}"#)
         );
+        assert_eq!(view(&request(&first)), first);
     }
 }
 
@@ -310,13 +313,14 @@ fn data_that_is_no_json_is_left_out_of_a_view() {
 
 #[test]
 fn ids_are_escaped_in_a_view() {
-    let odd = ReminderView {
+    let odd = ScheduleView {
         actor_type: "a\"b",
         actor_id: "é|",
         data: None,
         due_time: "",
         period: "",
         ttl: "",
+        callback: "",
         policy: FailurePolicy::default(),
     };
     assert_eq!(odd.to_json(), r#"{"actorID":"é|","actorType":"a\"b"}"#);

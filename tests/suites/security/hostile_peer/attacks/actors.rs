@@ -129,7 +129,13 @@ fn hosts() -> Vec<Attack> {
         text(&json!({ "namespace": namespace, "timers": [timer] }))
     };
 
+    let account =
+        |namespace| text(&json!({ "namespace": namespace, "actor_type": "Account", "id": "a" }));
+
     vec![
+        Attack::read("timers", "read the timers of prod", account("prod"))
+            .at(Target::Bank)
+            .twin(account("dev")),
         Attack::read("Hosted", "list the bank's types", Bytes::new()).at(Target::Bank),
         Attack::new("HostPing", "get an endless lease", protobuf(&ping)).answered(),
         Attack::new("Prove", "make the owner write", Bytes::new()).answered(),

@@ -23,9 +23,10 @@ use callboard_machine::partition::{ActorOp, StoredReminder};
 use callboard_proto::dapr::common::JobFailurePolicy;
 use callboard_proto::dapr::common::job_failure_policy::Policy;
 use callboard_proto::dapr::runtime::{
-    ActorReminder, ExecuteActorStateTransactionRequest, GetActorReminderRequest,
-    GetActorReminderResponse, GetActorStateRequest, GetActorStateResponse, InvokeActorRequest,
-    InvokeActorResponse, ListActorRemindersRequest, ListActorRemindersResponse, NamedActorReminder,
+    ActorReminder, ActorTimer, ExecuteActorStateTransactionRequest, GetActorReminderRequest,
+    GetActorReminderResponse, GetActorStateRequest, GetActorStateResponse, GetActorTimerRequest,
+    InvokeActorRequest, InvokeActorResponse, ListActorRemindersRequest, ListActorRemindersResponse,
+    ListActorTimersRequest, ListActorTimersResponse, NamedActorReminder, NamedActorTimer,
     RegisterActorReminderRequest, RegisterActorTimerRequest, TransactionalActorStateOperation,
     UnregisterActorReminderRequest, UnregisterActorRemindersByTypeRequest,
     UnregisterActorRemindersByTypeResponse, UnregisterActorTimerRequest,
@@ -39,6 +40,7 @@ use super::operations;
 use super::operations::transaction::{Error as TransactionError, TTL, expiry_from_ttl};
 use super::route::ActorRpc;
 use crate::WriteSource;
+use crate::timer_reads::RegisteredTimer;
 
 /// Calls the handler of a unary method.
 pub async fn handle(api: &ActorApi, rpc: ActorRpc, call: UnaryCall<'_>) -> Response<Body> {
@@ -97,6 +99,12 @@ pub async fn handle(api: &ActorApi, rpc: ActorRpc, call: UnaryCall<'_>) -> Respo
                 delete_timer(api, source(), request)
             })
             .await
+        }
+        ActorRpc::GetActorTimer => {
+            unary::handle(max_body, message, |request| get_timer(api, request)).await
+        }
+        ActorRpc::ListActorTimers => {
+            unary::handle(max_body, message, |request| list_timers(api, request)).await
         }
         ActorRpc::SubscribeActorEvents => wrong_call_type().await,
     }
@@ -404,10 +412,49 @@ fn reminder_message(actor: &ActorKey, reminder: &StoredReminder) -> ActorReminde
     ActorReminder {
         actor_type: view.actor_type.to_owned(),
         actor_id: view.actor_id.to_owned(),
-        due_time: Some(view.due_time.to_owned()).filter(|due_time| !due_time.is_empty()),
+        due_time: unless_empty(view.due_time),
         period: view.period(),
         data: view.data.map(pack_json),
-        ttl: Some(view.ttl.to_owned()).filter(|ttl| !ttl.is_empty()),
+        ttl: unless_empty(view.ttl),
+    }
+}
+
+fn unless_empty(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
+}
+
+/// The response is an [`ActorTimer`], which has the fields of Dapr's `GetActorTimerResponse`.
+async fn get_timer(api: &ActorApi, request: GetActorTimerRequest) -> Result<ActorTimer, ApiError> {
+    let actor = actor_key(api, &request.actor_type, &request.actor_id)?;
+    let timer = operations::timers::get(api, &actor, &request.name).await?;
+    Ok(timer_message(&actor, &timer))
+}
+
+async fn list_timers(
+    api: &ActorApi,
+    request: ListActorTimersRequest,
+) -> Result<ListActorTimersResponse, ApiError> {
+    let actor = actor_key(api, &request.actor_type, &request.actor_id)?;
+    let found = operations::timers::list(api, &actor).await?;
+    let timers = found.into_iter().map(|(name, timer)| NamedActorTimer {
+        name,
+        timer: Some(timer_message(&actor, &timer)),
+    });
+    Ok(ListActorTimersResponse {
+        timers: timers.collect(),
+    })
+}
+
+fn timer_message(actor: &ActorKey, timer: &RegisteredTimer) -> ActorTimer {
+    let view = operations::timers::view(actor, timer);
+    ActorTimer {
+        actor_type: view.actor_type.to_owned(),
+        actor_id: view.actor_id.to_owned(),
+        due_time: unless_empty(view.due_time),
+        period: view.period(),
+        ttl: unless_empty(view.ttl),
+        callback: unless_empty(view.callback),
+        data: view.data.map(pack_json),
     }
 }
 

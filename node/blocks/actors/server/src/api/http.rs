@@ -21,7 +21,7 @@ use super::operations;
 use super::route::ActorRoute;
 use crate::WriteSource;
 
-mod reminders;
+mod schedules;
 mod state;
 
 /// Handles one call of the actors API. Requests about reminders, timers and deletions are rare.
@@ -55,11 +55,17 @@ pub async fn handle(
             .await
             .map(|()| no_content())
         }
-        ActorRoute::GetReminder { name, .. } => Box::pin(reminders::get(api, &actor, &name)).await,
-        ActorRoute::DeleteReminder { name, .. } => {
-            Box::pin(reminders::delete(api, &actor, &name, request)).await
+        ActorRoute::GetReminder { name, .. } => {
+            Box::pin(schedules::get_reminder(api, &actor, &name)).await
         }
-        ActorRoute::ListReminders { .. } => Box::pin(reminders::list(api, &actor)).await,
+        ActorRoute::DeleteReminder { name, .. } => {
+            Box::pin(schedules::delete_reminder(api, &actor, &name, request)).await
+        }
+        ActorRoute::ListReminders { .. } => Box::pin(schedules::list_reminders(api, &actor)).await,
+        ActorRoute::GetTimer { name, .. } => {
+            Box::pin(schedules::get_timer(api, &actor, &name)).await
+        }
+        ActorRoute::ListTimers { .. } => Box::pin(schedules::list_timers(api, &actor)).await,
         ActorRoute::PutTimer { name, .. } => {
             let source = write_source(&request);
             let request = read_registration(api, request, TimerRequest::from_json).await?;

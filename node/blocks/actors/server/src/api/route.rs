@@ -71,7 +71,7 @@ pub enum ActorRoute {
         /// The name of the reminder.
         name: String,
     },
-    /// `GET actors/{type}/{id}/reminders`, which Dapr does not have
+    /// `GET actors/{type}/{id}/reminders`
     ListReminders {
         /// The addressed actor.
         actor: ActorPath,
@@ -82,6 +82,18 @@ pub enum ActorRoute {
         actor: ActorPath,
         /// The name of the timer.
         name: String,
+    },
+    /// `GET actors/{type}/{id}/timers/{name}`
+    GetTimer {
+        /// The addressed actor.
+        actor: ActorPath,
+        /// The name of the timer.
+        name: String,
+    },
+    /// `GET actors/{type}/{id}/timers`
+    ListTimers {
+        /// The addressed actor.
+        actor: ActorPath,
     },
     /// `DELETE actors/{type}/{id}/timers/{name}`
     DeleteTimer {
@@ -109,6 +121,8 @@ impl ActorRoute {
             | Self::DeleteReminder { actor, .. }
             | Self::ListReminders { actor }
             | Self::PutTimer { actor, .. }
+            | Self::GetTimer { actor, .. }
+            | Self::ListTimers { actor }
             | Self::DeleteTimer { actor, .. }
             | Self::DeleteActor { actor } => actor,
         }
@@ -158,6 +172,8 @@ impl DaprRoute for ActorRoute {
             Self::DeleteReminder { .. } => "UnregisterActorReminder",
             Self::ListReminders { .. } => "ListActorReminders",
             Self::PutTimer { .. } => "RegisterActorTimer",
+            Self::GetTimer { .. } => "GetActorTimer",
+            Self::ListTimers { .. } => "ListActorTimers",
             Self::DeleteTimer { .. } => "UnregisterActorTimer",
             Self::DeleteActor { .. } => "DeleteActor",
         };
@@ -219,6 +235,10 @@ pub enum ActorRpc {
     RegisterActorTimer,
     /// Deletes a timer.
     UnregisterActorTimer,
+    /// Reads a timer.
+    GetActorTimer,
+    /// Lists the timers of an actor.
+    ListActorTimers,
     /// Opens the stream over which an app hosts actors.
     SubscribeActorEvents,
 }
@@ -236,6 +256,8 @@ impl DaprMethod for ActorRpc {
             "ListActorReminders" => Self::ListActorReminders,
             "RegisterActorTimer" => Self::RegisterActorTimer,
             "UnregisterActorTimer" => Self::UnregisterActorTimer,
+            "GetActorTimer" => Self::GetActorTimer,
+            "ListActorTimers" => Self::ListActorTimers,
             "SubscribeActorEventsAlpha1" => Self::SubscribeActorEvents,
             _ => return None,
         })
@@ -252,7 +274,9 @@ impl DaprMethod for ActorRpc {
             | Self::GetActorReminder
             | Self::ListActorReminders
             | Self::RegisterActorTimer
-            | Self::UnregisterActorTimer => &ACTOR_DATA,
+            | Self::UnregisterActorTimer
+            | Self::GetActorTimer
+            | Self::ListActorTimers => &ACTOR_DATA,
             Self::SubscribeActorEvents => &HOST_STREAM,
         }
     }
@@ -271,6 +295,7 @@ enum ActorPart<'a> {
     StateKey(&'a str),
     Reminders,
     Reminder(&'a str),
+    Timers,
     Timer(&'a str),
 }
 
@@ -284,6 +309,7 @@ fn match_actor(method: &Method, rest: &str) -> Result<Option<ActorRoute>, RouteE
         (None, None) => ActorPart::Actor,
         (Some("state"), None) => ActorPart::State,
         (Some("reminders"), None) => ActorPart::Reminders,
+        (Some("timers"), None) => ActorPart::Timers,
         (Some(_), Some("")) => return Ok(None),
         // The slashes of a key are part of it.
         (Some("state"), Some(key)) => ActorPart::StateKey(key),
@@ -302,9 +328,8 @@ fn match_actor(method: &Method, rest: &str) -> Result<Option<ActorRoute>, RouteE
         ActorPart::Actor => verb == RouteVerb::Delete,
         ActorPart::Method(_) => verb != RouteVerb::Other,
         ActorPart::State => verb == RouteVerb::Write,
-        ActorPart::StateKey(_) | ActorPart::Reminders => verb == RouteVerb::Get,
-        ActorPart::Reminder(_) => verb != RouteVerb::Other,
-        ActorPart::Timer(_) => verb == RouteVerb::Write || verb == RouteVerb::Delete,
+        ActorPart::StateKey(_) | ActorPart::Reminders | ActorPart::Timers => verb == RouteVerb::Get,
+        ActorPart::Reminder(_) | ActorPart::Timer(_) => verb != RouteVerb::Other,
     };
     if !is_supported {
         return Ok(None);
@@ -336,12 +361,14 @@ fn match_actor(method: &Method, rest: &str) -> Result<Option<ActorRoute>, RouteE
                 RouteVerb::Other => return Ok(None),
             }
         }
+        ActorPart::Timers => ActorRoute::ListTimers { actor },
         ActorPart::Timer(name) => {
             let name = decode("name", name)?;
             match verb {
+                RouteVerb::Get => ActorRoute::GetTimer { actor, name },
                 RouteVerb::Write => ActorRoute::PutTimer { actor, name },
                 RouteVerb::Delete => ActorRoute::DeleteTimer { actor, name },
-                RouteVerb::Get | RouteVerb::Other => return Ok(None),
+                RouteVerb::Other => return Ok(None),
             }
         }
     }))

@@ -8,7 +8,7 @@
 //! timer at the node where it is now, which tells the others (`timer_notices.rs`). For a tick that
 //! is already on its way, that node also remembers the deletion, and refuses the tick.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,9 +38,9 @@ struct HostTimersInner {
 /// numbers of timers.
 #[derive(Default)]
 struct DeletedTimers {
-    latest: HashMap<(ActorKey, String), u64>,
+    latest: BTreeMap<(ActorKey, String), u64>,
     /// The previous generation of deletions. They are forgotten when `latest` is full.
-    earlier: HashMap<(ActorKey, String), u64>,
+    earlier: BTreeMap<(ActorKey, String), u64>,
 }
 
 impl DeletedTimers {
@@ -50,6 +50,18 @@ impl DeletedTimers {
         }
         self.latest
             .insert((actor.clone(), name.to_owned()), instance_number(at));
+    }
+
+    /// The names of the actor's deleted timers, each with the time of the deletion.
+    fn of_actor<'a>(&'a self, actor: &'a ActorKey) -> impl Iterator<Item = (&'a str, u64)> {
+        [&self.latest, &self.earlier]
+            .into_iter()
+            .flat_map(move |deleted| {
+                let from_first = deleted.range((actor.clone(), String::new())..);
+                from_first
+                    .take_while(move |((of, _), _)| of == actor)
+                    .map(|((_, name), at)| (name.as_str(), *at))
+            })
     }
 
     /// Whether the timer was deleted after this instance of it was created.
@@ -191,6 +203,19 @@ impl HostTimers {
                 )
             });
         timers.collect()
+    }
+
+    /// Lists the actor's timers, and its remembered deletions: name, instance number or time, and
+    /// for a timer its registration.
+    pub fn changes(&self, actor: &ActorKey) -> Vec<(String, u64, Option<Arc<TimerRequest>>)> {
+        let mut changes = Vec::new();
+        for (name, at) in self.inner.deleted.lock().of_actor(actor) {
+            changes.push((name.to_owned(), at, None));
+        }
+        for (name, instance, request) in self.inner.table.lock().registrations(actor) {
+            changes.push((name.to_owned(), instance, Some(request.clone())));
+        }
+        changes
     }
 
     /// How many timers the actors of each type have.

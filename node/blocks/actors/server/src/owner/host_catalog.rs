@@ -212,6 +212,13 @@ impl HostCatalog {
         self.directory.borrow().type_hosts(actor).is_some()
     }
 
+    /// The other nodes whose apps host the actor's type.
+    pub fn other_hosts(&self, actor: &ActorKey) -> Vec<NodeId> {
+        let directory = self.directory.borrow();
+        let hosted = directory.type_hosts(actor).into_iter();
+        hosted.flat_map(|hosted| &hosted.hosts).copied().collect()
+    }
+
     /// Whether an app of another node may have hosted the actor's type at any time since this node
     /// has started. The actor must be of this node's namespace.
     pub fn was_hosted_elsewhere(&self, actor: &ActorKey) -> bool {

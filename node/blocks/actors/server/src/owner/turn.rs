@@ -19,7 +19,7 @@ use callboard_actors_core::mailbox::{
     CallId, RequestKind, TurnEnd, TurnKind, TurnRefusal, TurnStart,
 };
 use callboard_app::Error as AppError;
-use callboard_app::call::AppCall;
+use callboard_app::call::{API_CALL, AppCall};
 use callboard_app::caller::body_origin;
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
@@ -108,6 +108,7 @@ impl TurnRunner {
             .wait(pin!(self.scheduler.wait_for_turn(&turn, config)))
             .await?;
         let gate = self.gate_for(&turn, config);
+        let timeout = response_timeout(&turn, config);
 
         // The turn continues if the caller leaves.
         let mut caller = WaitingCaller {
@@ -132,7 +133,7 @@ impl TurnRunner {
                 response
             }
             () = self.drain.stopped() => Err(Error::Cut),
-            Some(limit) = sleep_if_some(turn.response_timeout) => {
+            Some(limit) = sleep_if_some(timeout) => {
                 // The event may still commit, so this must not count as a failed attempt. Otherwise
                 // the broker could park the event as failed, and a later redelivery would repeat
                 // its effect.
@@ -682,6 +683,15 @@ impl Drop for WaitingCaller<'_> {
             let _ = turn.abandoned_body.0.set(memory);
         }
     }
+}
+
+/// Returns how long the caller waits for a turn that has begun: the shorter of its own limit and that
+/// of the hosting app. The latter applies only to calls of the API.
+fn response_timeout(turn: &ActorTurn, config: ActorTypeConfig) -> Option<Duration> {
+    let of_host = config
+        .call_timeout
+        .filter(|_| turn.call.headers.contains_key(API_CALL));
+    turn.response_timeout.into_iter().chain(of_host).min()
 }
 
 /// Sleeps for `timeout` and returns it. Without a timeout, returns `None` at once and creates no

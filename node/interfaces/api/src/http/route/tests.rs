@@ -86,6 +86,15 @@ fn actor_routes_are_found_by_method_and_path() {
             "reminders",
             ActorRoute::ListReminders { actor: a() },
         ),
+        (&["GET"], "timers", ActorRoute::ListTimers { actor: a() }),
+        (
+            &["GET"],
+            "timers/n",
+            ActorRoute::GetTimer {
+                actor: a(),
+                name: name(),
+            },
+        ),
         (
             &["POST", "PUT"],
             "timers/n",

@@ -15,11 +15,11 @@ use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
 use callboard_app::jobs;
 use callboard_backup::{BackupRecord, time_text};
-use callboard_dapr::reminder::StoredSchedule;
 use callboard_dapr::reminder::job::{self, JobSchedule};
+use callboard_dapr::reminder::{StoredSchedule, period_with_repeats};
 use callboard_machine::partition::{ReminderSpec, StoredReminder};
 use callboard_types::{ActorKey, FailurePolicy, Timestamp, bucket};
-use callboard_util::parse::duration::{parse_go_duration, parse_period};
+use callboard_util::parse::duration::parse_period;
 use callboard_util::parse::names;
 use prost::Message;
 use prost_types::Any;
@@ -273,7 +273,7 @@ pub fn parse_scheduler_job(
             .map(reminder_data)
             .transpose()?
             .filter(|data| !data.is_empty());
-        (schedule_to_period(&schedule, repeats)?, data)
+        (schedule_to_period(&schedule, repeats), data)
     } else {
         (schedule, request.payload.as_ref().map(jobs::encode_data))
     };
@@ -315,20 +315,12 @@ fn job_actor_and_name(key: &str, owner: DaprJobOwnerProto) -> anyhow::Result<(Ac
 }
 
 /// Converts a schedule such as `@every 1m30s` to the period of a reminder.
-fn schedule_to_period(schedule: &str, repeats: Option<u64>) -> anyhow::Result<String> {
+fn schedule_to_period(schedule: &str, repeats: Option<u64>) -> String {
     let interval = schedule.strip_prefix("@every ").unwrap_or(schedule);
-    if interval.is_empty() {
-        return Ok(String::new());
+    match repeats {
+        Some(repeats) if !interval.is_empty() => period_with_repeats(interval, repeats),
+        _ => interval.to_owned(),
     }
-    let Some(repeats) = repeats else {
-        return Ok(interval.to_owned());
-    };
-
-    let interval = parse_go_duration(interval)?;
-    Ok(match interval.subsec_micros() {
-        0 => format!("R{repeats}/PT{}S", interval.as_secs()),
-        micros => format!("R{repeats}/PT{}.{micros:06}S", interval.as_secs()),
-    })
 }
 
 /// Unwraps the JSON data of a reminder from its `BytesValue`.

@@ -53,6 +53,14 @@ pub(crate) const PUT_TIMER: EndpointErrors = EndpointErrors {
     code: ApiCode::ActorTimerCreate,
     prefix: "error creating actor timer",
 };
+pub(crate) const GET_TIMER: EndpointErrors = EndpointErrors {
+    code: ApiCode::ActorTimerGet,
+    prefix: "error getting actor timer",
+};
+pub(crate) const LIST_TIMERS: EndpointErrors = EndpointErrors {
+    code: ApiCode::ActorTimerList,
+    prefix: "error listing actor timers",
+};
 /// The errors of an import of state.
 pub const IMPORT: EndpointErrors = EndpointErrors {
     code: ApiCode::ActorStateTransactionSave,

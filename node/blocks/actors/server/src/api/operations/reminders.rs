@@ -2,7 +2,7 @@
 //! hosts.
 
 use callboard_base::clock;
-use callboard_dapr::reminder::{ReminderRequest, ReminderView};
+use callboard_dapr::reminder::{ReminderRequest, ScheduleView};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::partition::{CommandRejection, StoredReminder};
 use callboard_types::ActorKey;
@@ -234,14 +234,15 @@ fn not_hosted() -> ApiError {
 }
 
 /// Returns a reminder as the API shows it.
-pub fn view<'a>(actor: &'a ActorKey, reminder: &'a StoredReminder) -> ReminderView<'a> {
-    ReminderView {
+pub fn view<'a>(actor: &'a ActorKey, reminder: &'a StoredReminder) -> ScheduleView<'a> {
+    ScheduleView {
         actor_type: &actor.actor_type,
         actor_id: &actor.actor_id,
         data: reminder.spec.data.as_deref(),
         due_time: &reminder.spec.due_time,
         period: &reminder.spec.period,
         ttl: &reminder.spec.ttl,
+        callback: "",
         policy: reminder.spec.policy,
     }
 }

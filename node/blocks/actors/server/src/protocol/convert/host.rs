@@ -151,6 +151,7 @@ pub(in crate::protocol) fn encode_type(name: &str, config: &ActorTypeConfig) -> 
         reentrant: config.reentrancy.enabled,
         max_stack_depth: config.reentrancy.max_stack_depth,
         commit_at_turn_end: config.commit_at_turn_end,
+        call_timeout_ns: config.call_timeout.and_then(nanos),
     }
 }
 
@@ -164,6 +165,7 @@ pub(in crate::protocol) fn decode_type(hosted: wire::HostedType) -> (Arc<str>, A
             max_stack_depth: hosted.max_stack_depth.max(1),
         },
         commit_at_turn_end: hosted.commit_at_turn_end,
+        call_timeout: hosted.call_timeout_ns.map(Duration::from_nanos),
     };
     (hosted.name.into(), config)
 }
