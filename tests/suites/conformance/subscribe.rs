@@ -4,6 +4,7 @@
 //! A test that expects no event uses `pubsub.in-memory` where it can, because that has no history.
 
 mod aliases;
+mod baggage;
 mod brokers;
 mod grpc;
 mod lifecycle;

@@ -4,7 +4,7 @@
 //! that header is missing or malformed. The app gets the `traceparent` of this span, and so does
 //! the caller, unless the app's response has its own. `tracestate` is passed on only with a valid
 //! parent. `baggage` is checked, passed on unchanged and returned; if it is malformed, the request
-//! is refused.
+//! is refused. Several headers of either name are joined into one list.
 //!
 //! The exporter decides whether a new trace is recorded. A trace that began elsewhere keeps its
 //! flag. Spans are recorded by `callboard-telemetry`.
@@ -144,7 +144,7 @@ pub struct TraceContext {
     pub traceparent: HeaderValue,
     /// The caller's header. `None` without a valid parent.
     pub tracestate: Option<HeaderValue>,
-    /// The caller's first header, checked and unchanged.
+    /// The caller's list, checked and unchanged.
     pub baggage: Option<HeaderValue>,
 }
 
@@ -180,13 +180,10 @@ pub fn accept(
     if headers.len() > RESERVED_HEADERS {
         headers.try_reserve(RESERVED_HEADERS)?;
     }
-    let baggage = match headers.get_rare(&BAGGAGE) {
-        Some(value) => {
-            check_baggage(value.as_bytes())?;
-            Some(value.clone())
-        }
-        None => None,
-    };
+    let baggage = joined(headers, &BAGGAGE);
+    if let Some(baggage) = &baggage {
+        check_baggage(baggage.as_bytes())?;
+    }
 
     let (fresh_trace, span_id) = random();
     let parent = SpanContext::from_headers(headers);
@@ -198,11 +195,7 @@ pub fn accept(
             is_sampled: should_sample(fresh_trace),
         },
     };
-    let tracestate = if parent.is_some() {
-        headers.get_rare(&TRACESTATE).cloned()
-    } else {
-        None
-    };
+    let tracestate = parent.and_then(|_| joined(headers, &TRACESTATE));
 
     let traceparent = context.to_header();
     headers.insert(TRACEPARENT, traceparent.clone());
@@ -214,7 +207,6 @@ pub fn accept(
             headers.remove_rare(&TRACESTATE);
         }
     }
-    // If there are several headers, keep only the first.
     if let Some(baggage) = &baggage {
         headers.insert(BAGGAGE, baggage.clone());
     }
@@ -226,6 +218,17 @@ pub fn accept(
         tracestate,
         baggage,
     })
+}
+
+/// Returns all headers of this name as one list.
+fn joined(headers: &HeaderMap, name: &HeaderName) -> Option<HeaderValue> {
+    headers.get_rare(name)?;
+    let values: Vec<_> = headers
+        .get_all(name)
+        .iter()
+        .map(HeaderValue::as_bytes)
+        .collect();
+    HeaderValue::from_bytes(&values.join(&b',')).ok()
 }
 
 impl TraceContext {
@@ -348,7 +351,11 @@ pub(crate) fn from_binary(binary: &[u8]) -> Option<HeaderValue> {
 }
 
 /// Checks a `baggage` header: a list of `key=value` with optional properties, separated by commas.
-fn check_baggage(value: &[u8]) -> Result<(), InvalidBaggage> {
+///
+/// # Errors
+///
+/// It breaks that grammar or a limit.
+pub fn check_baggage(value: &[u8]) -> Result<(), InvalidBaggage> {
     if value.len() > MAX_BAGGAGE_BYTES {
         return Err(InvalidBaggage("it is longer than 8192 bytes"));
     }
@@ -601,11 +608,21 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_baggage_header_counts() {
-        let mut map = HeaderMap::new();
-        map.append(BAGGAGE, HeaderValue::from_static("a=1"));
-        map.append(BAGGAGE, HeaderValue::from_static("not valid"));
+    fn several_headers_of_a_list_are_joined_and_all_are_checked() {
+        let mut map = headers(&[("traceparent", PARENT)]);
+        for name in [BAGGAGE, TRACESTATE] {
+            map.append(&name, HeaderValue::from_static("a=1"));
+            map.append(&name, HeaderValue::from_static("b=2, c=3"));
+        }
         accept(&mut map, || (1, 2), |_trace| false).unwrap();
-        assert_eq!(map.get_all(BAGGAGE).iter().collect::<Vec<_>>(), ["a=1"]);
+        for name in [BAGGAGE, TRACESTATE] {
+            assert_eq!(
+                map.get_all(name).iter().collect::<Vec<_>>(),
+                ["a=1,b=2, c=3"]
+            );
+        }
+
+        map.append(BAGGAGE, HeaderValue::from_static("not valid"));
+        assert!(accept(&mut map, || (1, 2), |_trace| false).is_err());
     }
 }

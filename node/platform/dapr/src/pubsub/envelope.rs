@@ -74,6 +74,8 @@ pub struct EventOrigin<'a> {
     pub traceparent: &'a str,
     /// W3C Trace Context. May be empty.
     pub tracestate: &'a str,
+    /// W3C Baggage. May be empty.
+    pub baggage: &'a str,
     /// The wall clock of the node.
     pub now: Timestamp,
 }
@@ -196,6 +198,7 @@ impl OutgoingEventBuilder<'_> {
             for (name, value) in [
                 ("traceid", origin.traceparent),
                 ("tracestate", origin.tracestate),
+                ("baggage", origin.baggage),
             ] {
                 if !value.is_empty() {
                     metadata
@@ -336,6 +339,9 @@ impl<'a> EventOrigin<'a> {
             if !fields.has(name) {
                 fields.set(name, value);
             }
+        }
+        if !self.baggage.is_empty() && !fields.has("baggage") {
+            fields.set("baggage", self.baggage);
         }
     }
 

@@ -122,6 +122,9 @@ impl ReceivedEvent {
                 metadata_value(metadata, "tracestate").unwrap_or_default(),
             );
         }
+        if let Some(baggage) = metadata_value(metadata, "baggage") {
+            envelope.set("baggage", baggage);
+        }
 
         Self::from_fields(&envelope)
     }

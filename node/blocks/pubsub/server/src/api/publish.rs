@@ -37,7 +37,7 @@ use callboard_pubsub_core::shard::publish::publish_op;
 use callboard_resources::Resources;
 use callboard_types::{ActorKey, TopicKey};
 use http::request::Parts;
-use trace::event_trace;
+use trace::{EventTrace, event_trace};
 use uuid::Uuid;
 
 use super::context::PubsubApi;
@@ -543,22 +543,22 @@ impl<'a> PublishCall<'a> {
         common_error(error).unwrap_or_else(|| self.error(error))
     }
 
-    /// Returns the `traceparent` and the `tracestate` for the events.
-    fn trace(&self) -> (String, String) {
+    fn trace(&self) -> EventTrace<'a> {
         event_trace(self.head, |trace| {
             self.api.node.app.stats().is_running(trace)
         })
     }
 
-    fn origin<'b>(&'b self, (traceparent, tracestate): &'b (String, String)) -> EventOrigin<'b> {
+    fn origin<'b>(&'b self, trace: &'b EventTrace<'_>) -> EventOrigin<'b> {
         let (pubsub, topic) = self.component_and_topic();
         EventOrigin {
             app_id: &self.api.node.config.app_id,
             pubsub,
             rules: &self.component.rules,
             topic,
-            traceparent,
-            tracestate,
+            traceparent: &trace.traceparent,
+            tracestate: trace.tracestate,
+            baggage: trace.baggage,
             now: clock::wall(),
         }
     }

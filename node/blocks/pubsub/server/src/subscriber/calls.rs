@@ -16,7 +16,7 @@ use callboard_dapr::pubsub::envelope::{CLOUD_EVENT, NO_TRACE, OutgoingEvent, met
 use callboard_dapr::pubsub::received::ReceivedEvent;
 use callboard_dapr::pubsub::subscription::{ActorTarget, TopicSubscription};
 use callboard_http::grpc::{Code, GrpcStatus, frame, headers};
-use callboard_http::trace_context::{SpanContext, TRACEPARENT, TRACESTATE};
+use callboard_http::trace_context::{BAGGAGE, SpanContext, TRACEPARENT, TRACESTATE, check_baggage};
 use callboard_policy::resiliency::breaker::BreakerRefusal;
 use callboard_policy::resiliency::retry::FailureKind;
 use callboard_proto::dapr::runtime::topic_event_bulk_request_entry::Event;
@@ -628,24 +628,28 @@ fn batch_id() -> String {
     format!("{:032x}", rand::random::<u128>())
 }
 
-/// Continues the trace of the event's publisher. The headers are empty if the event has no valid
-/// trace.
+/// Continues the trace of the event's publisher. The publisher may have written any text into the
+/// event, so only valid headers are returned.
 fn begin_span(event: &RoutedEvent<'_>) -> (HeaderMap, Span) {
-    let mut headers = HeaderMap::new();
     // The trace of a CloudEvent that was published with `rawPayload` may be in its metadata only.
     let from_metadata =
         |name: &str| metadata_value(&event.pending.event.metadata, name).map(str::to_owned);
+    let field = |name: &str| event.envelope.text(name).or_else(|| from_metadata(name));
     let parent = event
         .envelope
         .traceparent()
         .or_else(|| from_metadata("traceparent"))
-        .or_else(|| from_metadata("traceid"));
-    let state = event
-        .envelope
-        .text("tracestate")
-        .or_else(|| from_metadata("tracestate"));
+        .or_else(|| from_metadata("traceid"))
+        .filter(|text| SpanContext::parse(text.as_bytes()).is_some());
+    let state = parent.as_ref().and_then(|_| field("tracestate"));
+    let baggage = field("baggage").filter(|text| check_baggage(text.as_bytes()).is_ok());
 
-    for (name, text) in [(TRACEPARENT, parent), (TRACESTATE, state)] {
+    let mut headers = HeaderMap::new();
+    for (name, text) in [
+        (TRACEPARENT, parent),
+        (TRACESTATE, state),
+        (BAGGAGE, baggage),
+    ] {
         if let Some(Ok(value)) = text
             .filter(|text| !text.is_empty() && text.is_ascii())
             .map(HeaderValue::try_from)
@@ -654,8 +658,8 @@ fn begin_span(event: &RoutedEvent<'_>) -> (HeaderMap, Span) {
         }
     }
 
-    if SpanContext::from_headers(&headers).is_none() {
-        return (HeaderMap::new(), Span::none());
+    if !headers.contains_key(TRACEPARENT) {
+        return (headers, Span::none());
     }
     let mut span = Span::delivery(&mut headers, || format!("pubsub/{}", event.topic));
     span.set_attribute("messaging.system", "pubsub");

@@ -41,6 +41,7 @@ fn origin(component: &PubsubComponent) -> EventOrigin<'_> {
         topic: "t",
         traceparent: "",
         tracestate: "",
+        baggage: "",
         now,
     }
 }

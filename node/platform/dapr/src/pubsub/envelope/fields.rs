@@ -150,6 +150,7 @@ impl<'a> EnvelopeFields<'a> {
             "traceid",
             "traceparent",
             "tracestate",
+            "baggage",
         ] {
             let Some(value) = find_override(metadata, name) else {
                 continue;

@@ -15,6 +15,7 @@ const ORIGIN: EventOrigin<'static> = EventOrigin {
     topic: "orders",
     traceparent: "",
     tracestate: "",
+    baggage: "",
     now: Timestamp::from_secs(60),
 };
 
