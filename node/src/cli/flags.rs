@@ -275,6 +275,8 @@ A flag wins over its variable. A flag without [env: ...] has none. A node also r
   APP_API_TOKEN         The token that the node sends to the app
   NAMESPACE             The namespace of the app
   DAPR_HOST_IP          The default of --advertise
+  DAPR_WORKFLOW_HEALTH_PING_INTERVAL
+                        How often an idle workflow worker gets a ping [default: 30s]
   CALLBOARD_BACKUP_KEY  The key of backups, if no file is given
   CALLBOARD_FORWARD_API_TOKEN
                         The token of the daprd of --forward-to, if it is not DAPR_API_TOKEN

@@ -31,6 +31,7 @@ use callboard_os::discovery::RunTemplate;
 use callboard_os::env::ProcessEnv;
 use callboard_os::program_name::ProgramName;
 use callboard_os::{app_process, data_dir};
+use callboard_util::parse::duration::parse_go_duration;
 use log_flags::{log_plan, log_settings};
 use store_flags::{
     at_least_a_mebibyte, bootstrap, choose_data_dir, read_mode, store_jobs, store_memory, weight,
@@ -219,6 +220,7 @@ fn read_config(
         reads: read_mode(reader),
         limits: node_limits(reader, &base),
         missed_firings: missed_firings(reader),
+        worker_ping_interval: worker_ping_interval(reader).unwrap_or(base.worker_ping_interval),
         commit_at_turn_end: reader.flags.list("commit-at-turn-end"),
         resources: reader.paths("resources-path"),
         confirms_built_in_broker: reader.switch("built-in-broker", false),
@@ -288,6 +290,20 @@ fn node_limits(reader: &mut FlagReader<'_>, base: &Config) -> callboard_config::
         orphan_timeout: reader.duration("orphan-timeout", base.limits.orphan_timeout),
         ..base.limits.clone()
     }
+}
+
+/// Reads Dapr's variable. As there, an invalid value is ignored with a warning.
+fn worker_ping_interval(reader: &mut FlagReader<'_>) -> Option<Duration> {
+    const NAME: &str = "DAPR_WORKFLOW_HEALTH_PING_INTERVAL";
+    let text = reader.env.get(NAME)?;
+    let interval = parse_go_duration(text)
+        .ok()
+        .filter(|interval| *interval >= Duration::from_millis(1));
+    if interval.is_none() {
+        let notice = format!("{NAME}={text} is ignored: write for example 30s");
+        reader.notices.push(notice);
+    }
+    interval
 }
 
 /// Returns the directory with the Kubernetes credentials, if a flag names or needs it.

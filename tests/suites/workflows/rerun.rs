@@ -131,6 +131,25 @@ async fn a_rerun_repeats_what_was_unfinished_at_its_event() {
 }
 
 #[tokio::test]
+async fn the_child_of_a_rerun_replaces_no_other_instance() {
+    let program = Program::default().workflow("one-child", |flow, input| {
+        flow.run(Work::child("echo", input))
+    });
+    let hub = &stage_with(program).await.hub;
+    assert_eq!(hub.run("one-child", "source", json!(1)).await, 1);
+    assert_eq!(
+        hub.run("echo", "copy:0000", json!("unrelated")).await,
+        "unrelated"
+    );
+
+    rerun(hub, "source", 0, "copy", Value::Null).await.unwrap();
+
+    let failure = hub.failure("copy").await;
+    assert!(failure.contains("already exists"), "{failure}");
+    assert_eq!(hub.output("copy:0000").await, "unrelated");
+}
+
+#[tokio::test]
 async fn a_rerun_may_give_a_new_input_to_an_activity_or_a_child_but_not_to_a_timer() {
     let program = Program::default().workflow("each-kind", |flow, input| {
         let number = flow.call("increment", input)?;

@@ -9,7 +9,7 @@ use callboard_proto::taskhub::{
 use callboard_tests::grpc::{self, runtime};
 use callboard_tests::time_limit;
 use callboard_tests::wait::Gate;
-use callboard_tests::workflows::{Halt, Program, TaskHub, decode, outline};
+use callboard_tests::workflows::{Halt, Program, TaskHub, Work, decode, outline};
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -359,4 +359,28 @@ async fn start_at(hub: &TaskHub, name: &str, id: &str, at: SystemTime) {
         ..TaskHub::start_request(name, id, Value::Null)
     };
     hub.create(request).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_children_of_the_first_step_exist_when_a_start_returns() {
+    const CHILDREN: usize = 100;
+    let child_id = |parent: &str, number: usize| format!("{parent}-{number}");
+    let program = Program::default().workflow("many-children", move |flow, _| {
+        let parent = flow.id().to_owned();
+        let child = |number| Work::child("sleep", json!(HOUR)).id(&child_id(&parent, number));
+        flow.all((0..CHILDREN).map(child))
+    });
+    let hub = &stage_with(program).await.hub;
+
+    hub.start("many-children", "brood", Value::Null)
+        .await
+        .unwrap();
+
+    // Children are started in the order of their ids, so the last one is the most likely to lack.
+    for number in (0..CHILDREN).rev() {
+        assert!(
+            hub.get(&child_id("brood", number)).await.unwrap().is_some(),
+            "{number}"
+        );
+    }
 }

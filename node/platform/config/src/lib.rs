@@ -72,6 +72,8 @@ pub struct Config {
     pub reads: ReadMode,
     /// `--missed-firings`: validated, comma-separated rules for the app's reminders and jobs.
     pub missed_firings: String,
+    /// The idle time after which a workflow worker gets a ping, so that proxies keep its stream open.
+    pub worker_ping_interval: Duration,
     /// `--commit-at-turn-end`: the actor types of the app whose writes commit together at the end
     /// of a turn.
     pub commit_at_turn_end: Vec<String>,
@@ -275,6 +277,7 @@ impl Config {
             limits: NodeLimits::default(),
             reads: ReadMode::Lease,
             missed_firings: String::new(),
+            worker_ping_interval: Duration::from_secs(30),
             commit_at_turn_end: Vec::new(),
             resources: Vec::new(),
             default_store: false,

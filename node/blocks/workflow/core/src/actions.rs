@@ -217,11 +217,12 @@ impl<'a> ActionRecorder<'a> {
             router: Some(router),
             ..event(self.time, recorded)
         });
-        self.launch(id)
+        self.launch(id, false)
     }
 
-    /// Checks the target of a task that the history has, and starts it if it is a child.
-    pub fn launch(&mut self, id: i32) -> Result<(), ExecutionFault> {
+    /// Checks the target of a task that the history has, and starts it if it is a child. If the
+    /// child `needs_unused_id`, it fails instead of replacing an instance that has ended.
+    pub fn launch(&mut self, id: i32, needs_unused_id: bool) -> Result<(), ExecutionFault> {
         let Some(HistoryEvent {
             event_type: Some(task),
             router: Some(router),
@@ -233,7 +234,7 @@ impl<'a> ActionRecorder<'a> {
 
         if let EventType::ChildWorkflowInstanceCreated(child) = task {
             match self.resolve_address(router, &child.instance_id) {
-                Ok(target) => self.send(target, self.child_start(id, child)),
+                Ok(target) => self.send(target, self.child_start(id, child, needs_unused_id)),
                 Err(details) => self.unreachable.push((id, details)),
             }
         } else if let EventType::TaskScheduled(_) = task
@@ -346,6 +347,7 @@ impl<'a> ActionRecorder<'a> {
         &self,
         id: i32,
         child: &wire::ChildWorkflowInstanceCreatedEvent,
+        is_unique: bool,
     ) -> InstanceOperation {
         let key = &self.scope.key;
         let parent_instance = self
@@ -370,11 +372,9 @@ impl<'a> ActionRecorder<'a> {
             parent_trace_context: self.trace.clone(),
             ..Default::default()
         };
-        start_operation(
-            event,
-            self.history
-                .propagate(&key.app, child.history_propagation_scope(), Some(id)),
-        )
+        let scope = child.history_propagation_scope();
+        let propagated = self.history.propagate(&key.app, scope, Some(id));
+        start_operation(event, propagated, is_unique)
     }
 
     fn detached_start(&self, detached: wire::CreateDetachedWorkflowAction) -> InstanceOperation {
@@ -387,7 +387,7 @@ impl<'a> ActionRecorder<'a> {
             parent_trace_context: detached.parent_trace_context.or_else(|| self.trace.clone()),
             ..Default::default()
         };
-        start_operation(event, None)
+        start_operation(event, None, false)
     }
 }
 
@@ -449,10 +449,12 @@ pub(crate) fn child_id(parent: &str, action_id: i32) -> String {
 fn start_operation(
     event: wire::ExecutionStartedEvent,
     propagated: Option<wire::PropagatedHistory>,
+    is_unique: bool,
 ) -> InstanceOperation {
     InstanceOperation::Start(Box::new(InstanceStart {
         event,
         propagated,
+        is_unique,
         is_from_workflow: true,
         ..Default::default()
     }))

@@ -370,6 +370,12 @@ impl WorkflowInstance {
         self.scope.outbox.take_ready()
     }
 
+    /// The children whose start has not been confirmed yet.
+    pub fn starting_children(&self) -> impl Iterator<Item = &InstanceAddress> {
+        let pending = self.scope.outbox.pending();
+        pending.filter_map(|(target, row)| row.change.child_task().map(|_| target))
+    }
+
     /// Sends all messages again, as after a load. The caller has abandoned those that were in
     /// flight.
     pub fn restart_messages(&mut self) {
@@ -581,12 +587,7 @@ impl WorkflowInstance {
                     Kind::AlreadyExists.because(format!("a workflow with ID '{id}' {reason}"))
                 );
             }
-            if let Some((child, _)) = self
-                .scope
-                .outbox
-                .pending()
-                .find(|(_, row)| row.change.child_task().is_some())
-            {
+            if let Some(child) = self.starting_children().next() {
                 return Err(InstanceRefusal::child_running(id, &child.id));
             }
             if start.checked_execution != previous.id() && !previous.children().is_empty() {

@@ -114,9 +114,14 @@ impl InstanceRefusal {
         if self.kind() == InstanceRefusalKind::Denied {
             return access_denied();
         }
+        let error_type = if self.kind() == InstanceRefusalKind::AlreadyExists {
+            "WorkflowInstanceAlreadyExists"
+        } else {
+            "ChildWorkflowNotStarted"
+        };
         TaskFailureDetails {
             is_non_retriable: false,
-            ..failure("ChildWorkflowNotStarted", self)
+            ..failure(error_type, self)
         }
     }
 

@@ -331,9 +331,11 @@ pub(crate) fn begin(
     let now = scope.now;
     let bytes = execution.sizes();
     let mut recorder = ActionRecorder::new(scope, &mut execution.history, now, bytes);
+    // The ids of these children come from the request, not from the workflow's code. An ended
+    // instance with such an id is unrelated, and must not be replaced.
     let launched = open
         .into_iter()
-        .try_for_each(|id| recorder.launch(id))
+        .try_for_each(|id| recorder.launch(id, true))
         .and_then(|()| recorder.finish());
     for (id, details) in launched.map_err(|fault| Invalid.because(fault))? {
         execution.resolve_task(scope, id, None, Some(details));

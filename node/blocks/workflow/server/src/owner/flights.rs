@@ -364,6 +364,10 @@ impl InstanceFlights {
         }
     }
 
+    pub fn has_messages(&self) -> bool {
+        !self.messages.is_empty()
+    }
+
     /// Waits for the next outcome, which the caller must give to [`Self::apply`].
     pub async fn next(&mut self) -> FlightEnd {
         let mut activities = self

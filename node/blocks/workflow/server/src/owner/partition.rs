@@ -30,7 +30,9 @@ use callboard_workflow_core::events::is_terminal;
 use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
 use callboard_workflow_core::limits::{MAX_INBOX_EVENTS, MAX_OPEN_TASKS};
 use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
-use callboard_workflow_core::requests::{Insistence, InstanceChange, InstanceOperation, Payloads};
+use callboard_workflow_core::requests::{
+    AwaitedStatus, Insistence, InstanceChange, InstanceOperation, Payloads,
+};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use prost::Message;
@@ -353,6 +355,10 @@ impl PartitionWorkflows {
                     state = self.shared.store.state(key).await?.map(Arc::new);
                 }
             }
+
+            if read.awaited() == AwaitedStatus::Started {
+                let _ = tokio::time::timeout_at(deadline, self.wait_for_children(key)).await;
+            }
         }
 
         let mut state = state.map(|state| Box::new(Arc::unwrap_or_clone(state)));
@@ -371,6 +377,26 @@ impl PartitionWorkflows {
             lacks_payloads,
             ..InstanceReply::default()
         })
+    }
+
+    /// Waits until the children that an instance is starting exist, or their first attempt has
+    /// failed. Whoever has waited for the instance's start can then read them.
+    async fn wait_for_children(&self, key: &InstanceKey) {
+        let (sender, started) = oneshot::channel();
+        // An instance that is not in memory has no message in flight.
+        let resident = self
+            .residents
+            .lock()
+            .get(key)
+            .map(|task| task.mailbox.clone());
+        if let Some(mailbox) = resident
+            && mailbox
+                .send(InstanceMail::AwaitChildren(sender))
+                .await
+                .is_ok()
+        {
+            let _ = started.await;
+        }
     }
 
     async fn fire_alarm(self: Arc<Self>, key: InstanceKey, due: Timestamp) -> FiringOutcome {
@@ -594,6 +620,7 @@ fn refuse_as_corrupt(key: &InstanceKey, mails: &mut mpsc::Receiver<InstanceMail>
             InstanceMail::Dequeue(_, sender) => {
                 let _ = sender.send(true);
             }
+            InstanceMail::AwaitChildren(_) => {}
         }
     }
 }

@@ -19,6 +19,7 @@ use callboard_workflow_core::execution::Execution;
 use callboard_workflow_core::instance::WorkflowInstance;
 use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
 use callboard_workflow_core::requests::{ChangeResponse, InstanceChange};
+use callboard_workflow_core::rows::InstanceAddress;
 use callboard_workflow_core::stored::{InstanceCommit, Uncommitted};
 use callboard_workflow_core::workers::WorkerDirectory;
 use futures_util::future::OptionFuture;
@@ -69,6 +70,8 @@ pub(super) enum InstanceMail {
     Dequeue(Box<(ActorKey, Place)>, oneshot::Sender<bool>),
     /// A wake-up for the workers of this app.
     WakeUp(Arc<str>, oneshot::Sender<FiringOutcome>),
+    /// The sender is dropped when each child that is being started has had one attempt.
+    AwaitChildren(oneshot::Sender<()>),
 }
 
 pub(super) struct InstanceRunner<'a> {
@@ -94,6 +97,9 @@ pub(super) struct InstanceRunner<'a> {
     replies: Vec<(ReplySender, InstanceReply)>,
     /// The responses for the places that the backlog has granted since the instance last acted.
     dequeues: Vec<oneshot::Sender<bool>>,
+    /// Those who wait for `awaited_children`.
+    child_waiters: Vec<oneshot::Sender<()>>,
+    awaited_children: BTreeSet<InstanceAddress>,
     /// Whether the backlog may not know the instance's stored queue entries.
     must_report_entries: bool,
     /// The latest time for the next commit, while changes linger.
@@ -132,6 +138,8 @@ impl<'a> InstanceRunner<'a> {
             revision,
             replies: Vec::new(),
             dequeues: Vec::new(),
+            child_waiters: Vec::new(),
+            awaited_children: BTreeSet::new(),
             must_report_entries: false,
             commit_by: None,
         })
@@ -224,6 +232,14 @@ impl<'a> InstanceRunner<'a> {
                     .on_alarm(trusted_time.map_or(due, |now| now.max(due)));
                 self.replies.push((sender, InstanceReply::default()));
             }
+            InstanceMail::AwaitChildren(sender) => {
+                let children = self.instance.starting_children().cloned();
+                self.awaited_children.extend(children);
+                self.child_waiters.retain(|waiter| !waiter.is_closed());
+                if !self.awaited_children.is_empty() {
+                    self.child_waiters.push(sender);
+                }
+            }
             InstanceMail::WakeUp(app, sender) => {
                 let has_work = self.instance.on_wake_up(&app);
                 let _ = sender.send(if has_work {
@@ -245,6 +261,9 @@ impl<'a> InstanceRunner<'a> {
             }
         }
 
+        if let FlightEnd::Message(message, _) = &end {
+            self.awaited_children.remove(&message.target);
+        }
         let is_turn = matches!(end, FlightEnd::Turn(..));
         self.refresh_retention();
         self.flights.apply(end, &mut self.instance);
@@ -305,6 +324,10 @@ impl<'a> InstanceRunner<'a> {
         }
         self.defer_unsent_work(&workers);
         self.flights.send_messages(&mut self.instance);
+        if self.awaited_children.is_empty() || !self.flights.has_messages() {
+            self.awaited_children.clear();
+            self.child_waiters.clear();
+        }
 
         for (sender, reply) in self.replies.drain(..) {
             let _ = sender.send(Ok(reply));

@@ -38,8 +38,6 @@ use super::metrics::ActivityMeter;
 const MAX_UNREAD_BYTES: usize = 1 << 20;
 /// A stream ends if its worker reads none of the waiting items for this long.
 const SLOW_READER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The idle time after which a stream gets a health ping, so that proxies keep it open.
-const PING_AFTER: Duration = Duration::from_secs(15);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The lifetime of a stream opened during shutdown. It slows down the Java SDK, which reconnects
 /// without a delay.
@@ -304,7 +302,8 @@ impl WorkerStreams {
                 let _ = offer.changed().await;
             } else {
                 self.sweep(clock::monotonic());
-                clock::next_beat(SWEEP_INTERVAL).await;
+                let ping_interval = self.context.config.worker_ping_interval;
+                clock::next_beat(SWEEP_INTERVAL.min(ping_interval)).await;
             }
         }
     }
@@ -325,7 +324,7 @@ impl WorkerStreams {
             let idle_time = now.saturating_since(queue.last_progress);
             if !queue.items.is_empty() && idle_time >= SLOW_READER_TIMEOUT {
                 slow.push(*stream);
-            } else if queue.takes_pings && idle_time >= PING_AFTER {
+            } else if queue.takes_pings && idle_time >= self.context.config.worker_ping_interval {
                 let ping = WorkItem {
                     request: Some(Request::HealthPing(HealthPing {})),
                     ..WorkItem::default()

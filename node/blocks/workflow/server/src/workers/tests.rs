@@ -230,7 +230,7 @@ async fn only_a_worker_that_asks_for_pings_gets_them() {
     let workers = node();
     let mut plain = connect(&workers, WorkerCapability::StatefulHistory);
     let mut pinged = connect(&workers, WorkerCapability::HealthPing);
-    assert!(!fails_after(&workers, 15));
+    assert!(!fails_after(&workers, 30));
     assert_eq!(plain.next().now_or_never(), None);
     assert_eq!(
         pinged.next().now_or_never().flatten().unwrap().request,
