@@ -3,15 +3,16 @@
 //! The process has one subscriber, which is set at the start. `CALLBOARD_LOG` takes a filter such
 //! as `info,callboard_raft=debug` and replaces `--log-level`. Lines go to stderr, so that stdout
 //! has only the app's output. If the binary is called `dapr` or `daprd`, they go to stdout, where
-//! scripts for Dapr read them. If a line cannot be written, for example because a pipe was closed,
-//! it is dropped and the node continues.
+//! scripts for Dapr read them. `--log-file` and `--log-outputs` name other places. If a line cannot
+//! be written, for example because a pipe was closed, it is dropped and the node continues.
 //!
 //! Events with the target `audit` are the *audit log*. They pass every level and filter. They
 //! always have Dapr's fields, in which `scope` selects them and each value is escaped.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use callboard_util::human::escape_unprintable;
@@ -31,7 +32,7 @@ const AUDIT_TARGET: &str = "audit";
 pub struct LogSettings {
     pub level: LogLevel,
     pub format: LogFormat,
-    pub output: LogOutput,
+    pub outputs: BTreeSet<LogOutput>,
     /// The filter from `CALLBOARD_LOG`, which replaces `level`.
     pub filter: Option<String>,
     /// The app id, for lines with Dapr's fields.
@@ -69,10 +70,11 @@ pub enum LogFormat {
     Json,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogOutput {
     Stdout,
     Stderr,
+    File(PathBuf),
 }
 
 impl LogSettings {
@@ -95,11 +97,17 @@ impl LogSettings {
     }
 
     fn writer(&self) -> Result<BoxMakeWriter, String> {
-        Ok(match (&self.shared_console, self.output) {
-            (Some(shared), _) => shared.writer()?,
-            (None, LogOutput::Stdout) => BoxMakeWriter::new(std::io::stdout),
-            (None, LogOutput::Stderr) => BoxMakeWriter::new(std::io::stderr),
-        })
+        let mut all = BoxMakeWriter::new(io::sink);
+        for output in &self.outputs {
+            let next = match (output, &self.shared_console) {
+                (LogOutput::File(path), _) => BoxMakeWriter::new(open_file(path)?),
+                (LogOutput::Stdout | LogOutput::Stderr, Some(shared)) => shared.writer()?,
+                (LogOutput::Stdout, None) => BoxMakeWriter::new(io::stdout),
+                (LogOutput::Stderr, None) => BoxMakeWriter::new(io::stderr),
+            };
+            all = BoxMakeWriter::new(all.and(next));
+        }
+        Ok(all)
     }
 
     /// Writes the error that ends the node: as a line of the log if that is JSON, otherwise as a
@@ -135,7 +143,7 @@ pub fn init(settings: &LogSettings) -> Result<(), String> {
         .with_writer(writer)
         .log_internal_errors(false);
 
-    let on_terminal = settings.shared_console.is_none() && is_terminal(settings.output);
+    let on_terminal = settings.shared_console.is_none() && settings.outputs.iter().all(is_terminal);
     let lines = |line_format| DaprLines::new(&settings.app_id, line_format);
     let result = match settings.format {
         LogFormat::Json => builder.event_format(lines(DaprLineFormat::Json)).try_init(),
@@ -220,11 +228,15 @@ impl LogLabel {
         let Some(path) = &self.file else {
             return Ok(BoxMakeWriter::new(console));
         };
-        let file = File::options().create(true).append(true).open(path);
-        let file =
-            file.map_err(|error| format!("cannot write the log {}: {error}", path.display()))?;
-        Ok(BoxMakeWriter::new(Arc::new(file).and(console)))
+        Ok(BoxMakeWriter::new(open_file(path)?.and(console)))
     }
+}
+
+/// Opens a log for appending, so that `logrotate` can truncate it.
+fn open_file(path: &Path) -> Result<Arc<File>, String> {
+    let file = File::options().create(true).append(true).open(path);
+    file.map(Arc::new)
+        .map_err(|error| format!("cannot write the log {}: {error}", path.display()))
 }
 
 /// Writes to stderr, with a prefix before each line. The subscriber passes each line in one piece.
@@ -244,10 +256,11 @@ impl Write for PrefixedWriter {
     }
 }
 
-fn is_terminal(output: LogOutput) -> bool {
+fn is_terminal(output: &LogOutput) -> bool {
     use std::io::IsTerminal;
     match output {
         LogOutput::Stdout => std::io::stdout().is_terminal(),
         LogOutput::Stderr => std::io::stderr().is_terminal(),
+        LogOutput::File(_) => false,
     }
 }

@@ -1,12 +1,13 @@
 //! Reads the flags for the level, format and destinations of logs.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use callboard_os::program_name::ProgramName;
 
 use crate::cli::flag_reader::FlagReader;
 use crate::cli::log_plan::{LogDestination, LogPlan};
-use crate::cli::logging;
+use crate::cli::logging::{self, LogOutput};
 
 pub(super) fn log_settings(reader: &mut FlagReader<'_>, app_id: &str) -> logging::LogSettings {
     let level = match reader
@@ -42,14 +43,41 @@ pub(super) fn log_settings(reader: &mut FlagReader<'_>, app_id: &str) -> logging
             ProgramName::Callboard => logging::LogFormat::Text,
             ProgramName::Dapr | ProgramName::Daprd => logging::LogFormat::Logfmt,
         },
-        output: match reader.program {
-            ProgramName::Callboard => logging::LogOutput::Stderr,
-            ProgramName::Dapr | ProgramName::Daprd => logging::LogOutput::Stdout,
-        },
+        outputs: log_outputs(reader),
         app_id: app_id.to_owned(),
         filter: reader.env.get("CALLBOARD_LOG").map(str::to_owned),
         shared_console: None,
     }
+}
+
+fn log_outputs(reader: &mut FlagReader<'_>) -> BTreeSet<LogOutput> {
+    let mut names = reader.flags.list("log-outputs");
+    names.extend(reader.flags.text("log-file").map(str::to_owned));
+    if names.is_empty() {
+        return BTreeSet::from([match reader.program {
+            ProgramName::Callboard => LogOutput::Stderr,
+            ProgramName::Dapr | ProgramName::Daprd => LogOutput::Stdout,
+        }]);
+    }
+
+    let limits = [
+        "log-file-max-size",
+        "log-file-max-backups",
+        "log-file-max-age",
+    ];
+    if let Some(flag) = limits.iter().find(|flag| reader.flags.has(flag)) {
+        reader.notices.push(format!(
+            "--{flag}: the node does not rotate its log: use logrotate with copytruncate"
+        ));
+    }
+
+    let to_output = |name: String| match name.as_str() {
+        "stdout" => LogOutput::Stdout,
+        "stderr" => LogOutput::Stderr,
+        // Absolute, so that two spellings of a path are one output.
+        path => LogOutput::File(std::path::absolute(path).unwrap_or_else(|_| path.into())),
+    };
+    names.into_iter().map(to_output).collect()
 }
 
 /// Reads the log destinations that `run -f` passes to its nodes. Returns `None` without

@@ -83,7 +83,20 @@ fn without_flags_a_node_uses_the_loopback_address_and_preferred_ports() {
             name: "app".into()
         }
     );
-    assert_eq!(launch.log.output, logging::LogOutput::Stderr);
+    assert_eq!(launch.log.outputs, [logging::LogOutput::Stderr].into());
+}
+
+#[test]
+fn the_ping_interval_of_workers_follows_daprs_variable() {
+    for (text, seconds, notices) in [("", 30, 0), ("1m5s", 65, 0), ("0s", 30, 1), ("soon", 30, 1)] {
+        let env = ProcessEnv::from([
+            ("HOME", "/home/u"),
+            ("DAPR_WORKFLOW_HEALTH_PING_INTERVAL", text),
+        ]);
+        let launch = launch_as(ProgramName::Callboard, &[], &env);
+        assert_eq!(launch.config.worker_ping_interval.as_secs(), seconds);
+        assert_eq!(launch.notices.len(), notices, "{text}");
+    }
 }
 
 #[test]
@@ -156,7 +169,7 @@ fn daprd_has_fixed_ports_on_all_interfaces_and_requires_an_app_id() {
         launch.config.http.listen,
         callboard_config::all_interfaces()
     );
-    assert_eq!(launch.log.output, logging::LogOutput::Stdout);
+    assert_eq!(launch.log.outputs, [logging::LogOutput::Stdout].into());
     let error = resolve(FlagValues::default(), &home(), ProgramName::Daprd, None).unwrap_err();
     assert!(error.to_string().contains("--app-id"), "{error}");
 }

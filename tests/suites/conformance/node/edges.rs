@@ -89,6 +89,25 @@ async fn json_in_a_query_reaches_the_app() {
 }
 
 #[tokio::test]
+async fn the_log_goes_to_each_named_place_once() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("node.log");
+    let node = Setup::default()
+        .arg(format!("--log-file={}", file.display()))
+        .arg(format!("--log-outputs=stderr,{}", file.display()))
+        .args(&[
+            "--log-file-max-size=1",
+            "--actors-placement-startup-timeout=5s",
+        ])
+        .ready()
+        .await;
+
+    for log in [node.log(), std::fs::read_to_string(file).unwrap()] {
+        assert_eq!(log.matches("does not rotate its log").count(), 1, "{log}");
+    }
+}
+
+#[tokio::test]
 async fn a_component_may_have_a_number_as_its_name_and_its_scope() {
     let store = "kind: Component\nmetadata: {name: 123}\nspec: {type: state.redis, version: v1}\nscopes: [7]\n";
     let node = Setup::new("7").resource("store.yaml", store).ready().await;
