@@ -399,6 +399,9 @@ async fn apis_that_a_node_lacks_pass_unchanged_but_not_in_a_loop() {
     for path in [
         "/v1.0-alpha2/conversation/x/converse",
         "/v1.0-alpha1/crypto/x/encrypt",
+        "/v1.0-alpha1/binarystore/x/photo.jpg",
+        "/v1.0-alpha1/search/x/indexes/books/query",
+        "/v1.0-alpha1/vector/x/collections/books/query",
         "/v1.0-alpha1/state/x/query",
     ] {
         node.post(path).send().await.expect(401);
@@ -424,6 +427,14 @@ async fn apis_that_a_node_lacks_pass_unchanged_but_not_in_a_loop() {
     let opening = frame(&get_state("\n\u{1}x"));
     for (method, messages, is_allowed) in [
         ("ConverseAlpha2", named.to_vec(), true),
+        ("SearchAlpha1", named.to_vec(), true),
+        ("UpsertVectorsAlpha1", named.to_vec(), true),
+        ("GetBinaryFileAlpha1", named.to_vec(), true),
+        (
+            "SetBinaryFileAlpha1",
+            [opening.clone(), frame(&get_state(""))].concat(),
+            true,
+        ),
         (
             "EncryptAlpha1",
             [opening, frame(&get_state(""))].concat(),

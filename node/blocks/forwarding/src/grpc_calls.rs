@@ -4,7 +4,7 @@
 //! options in its first message. So the node needs no schema of the APIs that it lacks, and fields
 //! that it does not know reach daprd.
 //!
-//! Source: `dapr/proto/runtime/v1` of Dapr 1.18.
+//! Source: `dapr/proto/runtime/v1` of Dapr 1.19.
 
 use std::future::ready;
 
@@ -13,6 +13,7 @@ use callboard_handler::{streams, unary};
 use callboard_http::body::Body;
 use callboard_http::error::ApiError;
 use callboard_http::grpc::{Code, GrpcStatus, frame, status};
+use callboard_invoke::access::is_callback_method;
 use callboard_invoke::headers::CALLEE_APP_ID;
 use callboard_invoke::target::APP_ID;
 use callboard_proto::dapr::runtime::subscribe_topic_events_request_alpha1::SubscribeTopicEventsRequestType;
@@ -53,15 +54,15 @@ pub enum ForwardableRpc {
     AllSecrets,
     /// `ExecuteStateTransaction`.
     Transaction,
-    /// `Encrypt` or `Decrypt`.
-    CryptoStream,
-    /// Any other unary call of a Component.
+    /// `Encrypt`, `Decrypt` or `SetBinaryFile`.
+    UploadStream,
+    /// Any other call of a Component with one request message.
     Unary,
 }
 
 impl ForwardableRpc {
     fn streams_requests(self) -> bool {
-        matches!(self, Self::SubscribeTopic | Self::CryptoStream)
+        matches!(self, Self::SubscribeTopic | Self::UploadStream)
     }
 
     /// Returns the Component or app that the first message names, or `None` if it is malformed.
@@ -114,7 +115,7 @@ impl ForwardableRpc {
             Self::Proxied
             | Self::Invoke
             | Self::SubscribeConfiguration
-            | Self::CryptoStream
+            | Self::UploadStream
             | Self::Unary => ComponentAccess::Other,
         })
     }
@@ -167,6 +168,11 @@ impl DaprForwarder {
     }
 
     async fn try_proxied(&self, request: &mut Request<Body>) -> Option<Response<Body>> {
+        // The node's own proxy refuses these.
+        if is_callback_method(request.uri().path()) {
+            return None;
+        }
+
         let headers = request.headers_mut();
         let callee = headers.get(CALLEE_APP_ID).or(headers.get(APP_ID))?.clone();
         let target = callee.to_str().ok().filter(|target| self.has_app(target))?;
@@ -302,7 +308,7 @@ mod tests {
     fn the_last_name_in_a_message_counts_as_it_does_in_daprd() {
         let unary = ForwardableRpc::Unary.target(b"\x0a\x01a\x12\x01k\x0a\x01b");
         assert_eq!(unary.as_deref(), Some("b"));
-        let stream = ForwardableRpc::CryptoStream.target(b"\x0a\x03\x0a\x01a\x0a\x03\x0a\x01b");
+        let stream = ForwardableRpc::UploadStream.target(b"\x0a\x03\x0a\x01a\x0a\x03\x0a\x01b");
         assert_eq!(stream.as_deref(), Some("b"));
         assert_eq!(ForwardableRpc::Unary.target(b"\x0a\x01a\x0a\x05b"), None);
     }

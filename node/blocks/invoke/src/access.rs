@@ -5,9 +5,9 @@
 //! the list. So the list must allow every *reading* of the path ([`path_readings`]). If there is a
 //! list, a path with a backslash, a malformed escape or a hidden `..` is always denied.
 //!
-//! A proxied gRPC call is checked by its path alone, never by its metadata. Callers may
-//! not use the callback service through which nodes invoke apps, because the method would be hidden
-//! in the message.
+//! A proxied gRPC call is checked by its path alone, never by its metadata. The callback
+//! services through which nodes call apps never pass the proxy, with or without a list: a caller
+//! could hide the method in the message, or deliver events that nobody has published.
 
 use callboard_app::method;
 use callboard_http::escaping::{PlusMeaning, percent_decode};
@@ -42,17 +42,27 @@ pub fn allows_grpc(method: &str, allows: impl Fn(CalledOperation<'_>) -> bool) -
         .all(|method| allows(CalledOperation::Grpc { method }))
 }
 
-/// The service through which nodes invoke apps.
-const CALLBACK_SERVICE: &str = "dapr.proto.runtime.v1.AppCallback";
+/// Why a call for which [`is_callback_method`] holds is refused, in Dapr's words.
+pub(crate) const CALLBACK_REFUSAL: &str =
+    "the Dapr app callback API cannot be called through the gRPC proxy";
 
-/// Whether the path names a gRPC method of the app itself, and all servers read it in the same way.
-pub fn is_app_grpc_method(path: &str) -> bool {
+/// Whether a server could read the path as a method of `AppCallback`, `AppCallbackAlpha` or
+/// `AppCallbackHealthCheck`.
+pub fn is_callback_method(path: &str) -> bool {
+    let is_callback = |path: &str| path.contains("dapr.proto.runtime.v1.AppCallback");
+    is_callback(path)
+        || path.contains('%')
+            && path_readings::readings(path)
+                .iter()
+                .any(|path| is_callback(path))
+}
+
+/// Whether all gRPC servers read the path in the same way.
+pub fn is_plain_grpc_method(path: &str) -> bool {
     let Some(name) = path.strip_prefix('/') else {
         return false;
     };
-    !name.contains('%')
-        && !name.starts_with(CALLBACK_SERVICE)
-        && method::normalize(name).is_ok_and(|normal| normal == name)
+    !name.contains('%') && method::normalize(name).is_ok_and(|normal| normal == name)
 }
 
 #[cfg(test)]
@@ -61,16 +71,18 @@ mod tests {
 
     #[test]
     fn a_grpc_call_needs_a_plain_path_and_must_not_use_the_callback_service() {
-        assert!(is_app_grpc_method("/my.own.Service/Method"));
+        assert!(is_plain_grpc_method("/my.own.Service/Method"));
+        for path in ["/a/../b", "/a//b", "/a/%62", "a/b", "/a/."] {
+            assert!(!is_plain_grpc_method(path), "{path}");
+        }
+
+        assert!(!is_callback_method("/my.own.AppCallback/On%49nvoke"));
         for path in [
-            "/a/../b",
-            "/a//b",
-            "/a/%62",
-            "a/b",
             "/dapr.proto.runtime.v1.AppCallback/OnInvoke",
-            "/a/.",
+            "/a/..//dapr.proto.runtime.v1.AppCallbackAlpha/OnJobEventAlpha1",
+            "/%64apr.proto.runtime.v1.AppCallbackHealthCheck/HealthCheck",
         ] {
-            assert!(!is_app_grpc_method(path), "{path}");
+            assert!(is_callback_method(path), "{path}");
         }
     }
 

@@ -12,7 +12,7 @@ use callboard_http::error::ApiError;
 use callboard_http::escaping::escape_target;
 use callboard_http::grpc::{GrpcStatus, frame, headers};
 use callboard_http::internal_headers;
-use callboard_http::internal_headers::TypeUrl;
+use callboard_http::internal_headers::{GrpcQuery, TypeUrl};
 use callboard_proto::Any;
 use callboard_proto::dapr::common::http_extension::Verb;
 use callboard_proto::dapr::common::{InvokeRequest, InvokeResponse};
@@ -126,11 +126,27 @@ fn to_http_request(
 
     *request.method_mut() = to_http_method(extension.verb());
     *request.headers_mut() = metadata;
-    if !extension.querystring.is_empty() {
-        let target = format!("/?{}", extension.querystring);
-        *request.uri_mut() = Uri::try_from(escape_target(target.as_bytes()))?;
+    let query = extension.querystring;
+    if !query.is_empty() {
+        *request.uri_mut() = uri_with_query(&query)?;
+        if request.uri().query() != Some(&query) {
+            request.extensions_mut().insert(GrpcQuery(query));
+        }
     }
     Ok(request)
+}
+
+/// Escapes what would end or break the query of a URI. An HTTP app decodes it to the same values.
+fn uri_with_query(query: &str) -> Result<Uri, http::uri::InvalidUri> {
+    let mut target = "/?".to_owned();
+    for letter in query.chars() {
+        if letter.is_ascii_control() || matches!(letter, ' ' | '#') {
+            target += &format!("%{:02X}", u32::from(letter));
+        } else {
+            target.push(letter);
+        }
+    }
+    Uri::try_from(escape_target(target.as_bytes()))
 }
 
 /// Converts a verb to an HTTP method. The default is POST.

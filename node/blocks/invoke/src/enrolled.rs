@@ -13,7 +13,9 @@ use callboard_app::header_filter::filter_request;
 use callboard_app::method::{InvokedMethod, RequestedMethod};
 use callboard_http::client::http2::{CertificateCheck, CertificateWatch};
 use callboard_http::client::net::DialError;
-use callboard_http::internal_headers::{CALLBACK_ALLOWED, FAIL_FAST, METHOD, PROXIED, TYPE_URL};
+use callboard_http::internal_headers::{
+    CALLBACK_ALLOWED, FAIL_FAST, METHOD, PROXIED, QUERY, TYPE_URL,
+};
 use callboard_network::mtls::SecuredLinks;
 use callboard_types::{GatewayIdentity, GatewayRole, NodeId};
 use http::header::{HeaderName, HeaderValue};
@@ -41,7 +43,7 @@ pub(crate) fn restrict_headers(headers: &mut HeaderMap, gateway: &GatewayIdentit
         GatewayRole::Sidecar => (gateway.app_id.as_str(), None),
         GatewayRole::Ingress => (INGRESS_APP, Some(CALLBACK_ALLOWED)),
     };
-    let allowed = [CLUSTER, METHOD, TYPE_URL, PROXIED, FAIL_FAST];
+    let allowed = [CLUSTER, METHOD, QUERY, TYPE_URL, PROXIED, FAIL_FAST];
     let kept: Vec<(HeaderName, HeaderValue)> = allowed
         .into_iter()
         .chain(role_header)

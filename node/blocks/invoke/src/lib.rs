@@ -26,7 +26,7 @@
 //! any status, the request is not sent again, unless the user's policy says so. The API is that of
 //! Dapr's "Service invocation API reference".
 
-mod access;
+pub mod access;
 pub mod api;
 mod app_service;
 pub mod callbacks;

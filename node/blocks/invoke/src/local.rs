@@ -146,7 +146,8 @@ impl LocalApp {
 
         let allows = |operation: CalledOperation<'_>| list.allows(caller.as_ref(), operation);
         let is_allowed = if self.speaks_grpc {
-            (!is_proxied || access::is_app_grpc_method(path)) && access::allows_grpc(method, allows)
+            (!is_proxied || access::is_plain_grpc_method(path))
+                && access::allows_grpc(method, allows)
         } else {
             let verb = request.method().as_str();
             // A framework may let a header or the query override the verb, so all must be allowed.
@@ -285,6 +286,11 @@ impl LocalApp {
         &self,
         request: Request<Body>,
     ) -> Result<Response<Body>, InClusterError> {
+        // The caller's node checks this too, but it may be an enrolled gateway.
+        if access::is_callback_method(request.uri().path()) {
+            return Err(InClusterError::Denied(access::CALLBACK_REFUSAL.to_owned()));
+        }
+
         // An HTTP app that speaks h2c gets such calls, too, so its pipeline and callbacks must be
         // considered.
         let (run, mut request) = self.admit(request).await?;

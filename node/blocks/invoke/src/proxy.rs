@@ -17,6 +17,7 @@ use http::header::{HOST, HeaderName};
 use http::{Request, Response, Version};
 
 use super::ServiceInvoker;
+use super::access::{CALLBACK_REFUSAL, is_callback_method};
 use super::failure::{InClusterError, UnansweredCall};
 use super::headers::CALLEE_APP_ID;
 use super::remote::HASH_KEY;
@@ -41,6 +42,10 @@ impl ServiceInvoker {
     /// The metadata names no app, the method is invalid or denied, or there is no response. With
     /// `Unavailable` the client may retry.
     pub async fn proxy(&self, mut request: Request<Body>) -> Result<Response<Body>, GrpcStatus> {
+        if is_callback_method(request.uri().path()) {
+            return Err(GrpcStatus::new(Code::PermissionDenied, CALLBACK_REFUSAL));
+        }
+
         let headers = request.headers_mut();
         let callee = headers.remove(CALLEE_APP_ID);
         let app_id = headers.remove(APP_ID);

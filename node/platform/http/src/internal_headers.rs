@@ -6,11 +6,14 @@
 
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Request, Uri};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use super::escaping::{PlusMeaning, UnescapeError, percent_decode};
 
 /// The name of the invoked method, if it differs from the decoded path.
 pub const METHOD: HeaderName = HeaderName::from_static("callboard-method");
+/// The query of a gRPC caller, escaped, if a URI cannot hold it as it is.
+pub const QUERY: HeaderName = HeaderName::from_static("callboard-query");
 /// The type URL of the data in a request or a response.
 pub const TYPE_URL: HeaderName = HeaderName::from_static("callboard-type-url");
 /// The complete gRPC status that the app returned.
@@ -36,6 +39,8 @@ pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("callboard-idemp
 /// The content type of a typed message, as callers over HTTP see it.
 pub const PROTOBUF: HeaderValue = HeaderValue::from_static("application/x-protobuf");
 
+const NOT_IN_HEADER: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
+
 /// Adds the headers that a request to an app's node needs. Pass `method` only if it differs from
 /// the decoded path.
 pub fn add<B>(request: &mut Request<B>, method: Option<&[u8]>) {
@@ -47,6 +52,26 @@ pub fn add<B>(request: &mut Request<B>, method: Option<&[u8]>) {
     {
         request.headers_mut().insert(TYPE_URL, type_url);
     }
+    if let Some(GrpcQuery(query)) = request.extensions_mut().remove()
+        && let Ok(query) = utf8_percent_encode(&query, NOT_IN_HEADER)
+            .to_string()
+            .try_into()
+    {
+        request.headers_mut().insert(QUERY, query);
+    }
+}
+
+/// Returns the query of an invocation as the caller sent it, and removes its header.
+pub fn take_query(headers: &mut HeaderMap, uri: &Uri) -> String {
+    let header = headers.remove(QUERY);
+    let original = header
+        .as_ref()
+        .and_then(|value| percent_decode_str(value.to_str().ok()?).decode_utf8().ok());
+    original
+        .as_deref()
+        .or(uri.query())
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// Returns the method of an invocation as the caller sent it.
@@ -68,6 +93,7 @@ pub fn method(headers: &HeaderMap, uri: &Uri) -> Result<Vec<u8>, UnescapeError> 
 pub fn strip(headers: &mut HeaderMap) {
     for name in [
         METHOD,
+        QUERY,
         TYPE_URL,
         STATUS,
         PROXIED,
@@ -93,3 +119,7 @@ pub fn prepare_for_http_caller(headers: &mut HeaderMap) {
 /// [`add`] writes the header.
 #[derive(Debug, Clone)]
 pub struct TypeUrl(pub String);
+
+/// The value for [`QUERY`], which is stored like a [`TypeUrl`].
+#[derive(Debug, Clone)]
+pub struct GrpcQuery(pub String);

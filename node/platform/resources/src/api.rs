@@ -12,8 +12,9 @@
 use serde::Deserialize;
 
 /// Dapr's groups, with their versions.
-const GROUPS: [(&str, &[&str]); 18] = [
+const GROUPS: [(&str, &[&str]); 21] = [
     ("actors", &["v1", "v1alpha1"]),
+    ("binarystore", &["v1alpha1"]),
     ("bindings", &["v1"]),
     ("configuration", &["v1", "v1alpha1"]),
     ("conversation", &["v1alpha1", "v1alpha2"]),
@@ -24,12 +25,14 @@ const GROUPS: [(&str, &[&str]); 18] = [
     ("lock", &["v1alpha1"]),
     ("metadata", &["v1"]),
     ("publish", &["v1", "v1alpha1"]),
+    ("search", &["v1alpha1"]),
     ("secrets", &["v1"]),
     ("shutdown", &["v1"]),
     ("state", &["v1", "v1alpha1"]),
     ("subscribe", &["v1alpha1"]),
     ("subtlecrypto", &["v1alpha1"]),
     ("unlock", &["v1alpha1"]),
+    ("vector", &["v1alpha1"]),
     ("workflows", &["v1", "v1alpha1", "v1beta1"]),
 ];
 

@@ -20,15 +20,18 @@ pub const FORWARDED_ACTOR_ADVICE: &str = "use the built-in broker: a forwarded C
     deliver events to actors, and daprd acknowledges those that have no route";
 
 /// The first parts of the types whose calls can be forwarded.
-const CATEGORIES: [&str; 8] = [
+const CATEGORIES: [&str; 11] = [
+    "binarystore",
     "bindings",
     "configuration",
     "conversation",
     "crypto",
     "lock",
     "pubsub",
+    "search",
     "secretstores",
     "state",
+    "vector",
 ];
 
 /// A forwarded Component that this app may use.

@@ -67,6 +67,53 @@ fn seen(call: &Call) -> InvokeRequest {
     message(call.body.clone())
 }
 
+#[tokio::test]
+async fn a_query_reaches_a_grpc_app_as_it_is_and_an_http_app_escaped() {
+    const QUERY: &str = "q=\"a b\"#1&rate=5%20\n ";
+    let mut request = asked("find", Verb::Get, "");
+    let message = request.message.as_mut().unwrap();
+    message.http_extension.as_mut().unwrap().querystring = QUERY.to_owned();
+
+    let (app, node) = echo(Setup::default()).await;
+    client(&node)
+        .await
+        .invoke_service(request.clone())
+        .await
+        .unwrap();
+    let call = app.calls_to(ON_INVOKE).remove(0);
+    assert_eq!(seen(&call).http_extension.unwrap().querystring, QUERY);
+    assert_eq!(call.header("callboard-query"), None);
+
+    let app = App::plain().await;
+    app.respond_with("/find", 200, "");
+    let node = Setup::default().app(&app).ready().await;
+    client(&node).await.invoke_service(request).await.unwrap();
+    let call = app.calls_to("/find").remove(0);
+    assert_eq!(
+        call.query.as_deref(),
+        Some("q=%22a%20b%22%231&rate=5%20%0A%20")
+    );
+    assert_eq!(call.header("callboard-query"), None);
+}
+
+#[tokio::test]
+async fn the_callbacks_of_an_app_never_pass_the_proxy() {
+    let (app, node) = echo(Setup::default()).await;
+    for path in [
+        ON_INVOKE,
+        "/dapr.proto.runtime.v1.AppCallbackAlpha/OnJobEventAlpha1",
+    ] {
+        let call = callboard_tests::http::request(node.grpc(), "POST", path)
+            .h2()
+            .header("content-type", "application/grpc")
+            .header("dapr-app-id", "myapp");
+        let refused = call.body(callboard_tests::grpc::frame(&())).send().await;
+
+        assert_eq!(refused.header("grpc-status"), Some("7"), "{path}");
+        assert_eq!(app.count(path), 0);
+    }
+}
+
 /// daprd/serviceinvocation/grpc/fuzz.go
 #[tokio::test]
 async fn random_methods_and_data_of_a_grpc_caller_reach_an_http_app_unchanged() {

@@ -430,6 +430,24 @@ async fn unsupported_features_are_named_alike_over_http_and_grpc() {
             "EncryptAlpha1",
             "cryptography API",
         ),
+        (
+            "PUT",
+            "/v1.0-alpha1/binarystore/c/f",
+            "SetBinaryFileAlpha1",
+            "binary store API",
+        ),
+        (
+            "GET",
+            "/v1.0-alpha1/search/c/indexes",
+            "ListIndexesAlpha1",
+            "search API",
+        ),
+        (
+            "POST",
+            "/v1.0-alpha1/vector/c/collections/a/query",
+            "QueryVectorsAlpha1",
+            "vector API",
+        ),
     ] {
         let response = node.request(verb, path).send().await;
         let response = response

@@ -19,8 +19,8 @@ pub fn classify(method: &CalledMethod) -> Option<ForwardableRpc> {
         CalledMethod::Dapr(ServedMethod::Node(rpc)) => {
             (*rpc == NodeRpc::InvokeService).then_some(ForwardableRpc::Invoke)
         }
-        CalledMethod::Unsupported(UnsupportedApi::Cryptography) => {
-            Some(ForwardableRpc::CryptoStream)
+        CalledMethod::Unsupported(UnsupportedApi::Cryptography | UnsupportedApi::BinaryUpload) => {
+            Some(ForwardableRpc::UploadStream)
         }
         CalledMethod::Unsupported(_) => Some(ForwardableRpc::Unary),
         CalledMethod::Proxied => Some(ForwardableRpc::Proxied),

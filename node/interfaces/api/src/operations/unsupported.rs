@@ -6,13 +6,18 @@ use callboard_handler::path::ApiVersion;
 use callboard_handler::{RequestClass, RequestPool};
 use callboard_http::error::{ApiCode, ApiError};
 
-/// A missing part. A Configuration allows or denies each of them separately.
+/// A missing part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnsupportedApi {
     Cryptography,
     SubtleCryptography,
     ConversationAlpha1,
     ConversationAlpha2,
+    BinaryStore,
+    /// The one method of the binary store whose request is a stream.
+    BinaryUpload,
+    Search,
+    Vector,
 }
 
 impl UnsupportedApi {
@@ -23,6 +28,9 @@ impl UnsupportedApi {
             "subtlecrypto" => Self::SubtleCryptography,
             "conversation" if version == ApiVersion::Alpha1 => Self::ConversationAlpha1,
             "conversation" => Self::ConversationAlpha2,
+            "binarystore" => Self::BinaryStore,
+            "search" => Self::Search,
+            "vector" => Self::Vector,
             _ => return None,
         })
     }
@@ -38,6 +46,13 @@ impl UnsupportedApi {
             "Encrypt" | "Decrypt" => Self::Cryptography,
             "Converse" if name.ends_with("Alpha1") => Self::ConversationAlpha1,
             "Converse" => Self::ConversationAlpha2,
+            "SetBinaryFile" => Self::BinaryUpload,
+            "GetBinaryFile" | "DeleteBinaryFile" => Self::BinaryStore,
+            "CreateIndex" | "GetIndex" | "ListIndexes" | "DeleteIndex" | "IndexDocuments"
+            | "GetDocuments" | "DeleteDocuments" | "Search" => Self::Search,
+            "CreateCollection" | "GetCollection" | "ListCollections" | "DeleteCollection"
+            | "UpsertVectors" | "GetVectors" | "DeleteVectors" | "QueryVectors"
+            | "BatchQueryVectors" => Self::Vector,
             base_name if base_name.starts_with("Subtle") => Self::SubtleCryptography,
             _ => return None,
         })
@@ -54,6 +69,9 @@ impl UnsupportedApi {
             Self::SubtleCryptography => const { &calls("subtlecrypto", "v1alpha1") },
             Self::ConversationAlpha1 => const { &calls("conversation", "v1alpha1") },
             Self::ConversationAlpha2 => const { &calls("conversation", "v1alpha2") },
+            Self::BinaryStore | Self::BinaryUpload => const { &calls("binarystore", "v1alpha1") },
+            Self::Search => const { &calls("search", "v1alpha1") },
+            Self::Vector => const { &calls("vector", "v1alpha1") },
         }
     }
 
@@ -62,6 +80,9 @@ impl UnsupportedApi {
         match self {
             Self::Cryptography | Self::SubtleCryptography => "cryptography",
             Self::ConversationAlpha1 | Self::ConversationAlpha2 => "conversation",
+            Self::BinaryStore | Self::BinaryUpload => "binary store",
+            Self::Search => "search",
+            Self::Vector => "vector",
         }
     }
 

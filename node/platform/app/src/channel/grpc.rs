@@ -126,7 +126,7 @@ pub(super) async fn invoke(
     let method = internal_headers::method(&head.headers, &head.uri)
         .map_err(|error| Error::Invalid(error.to_string()))?;
     head.headers.remove(internal_headers::METHOD);
-    let querystring = head.uri.query().unwrap_or_default().to_owned();
+    let querystring = internal_headers::take_query(&mut head.headers, &head.uri);
     let message = InvokeRequest {
         method: String::from_utf8_lossy(&method).into_owned(),
         data: Some(Any {
