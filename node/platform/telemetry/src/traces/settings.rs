@@ -39,9 +39,9 @@ pub struct ExportSettings {
     pub format: CollectorFormat,
     /// A host name or an IP address. An IPv6 address is in brackets.
     pub host: String,
-    /// The port. Defaults to that of the URL's scheme or, for gRPC or a bare host, of the format.
+    /// The port. Defaults to that of the URL's scheme or, for a bare host, of the format.
     pub port: u16,
-    /// The path of each request. Over gRPC, it is the method.
+    /// The path and the query of each request. Over gRPC, it is the method.
     pub path: String,
     /// Whether the connection uses TLS.
     pub is_secure: bool,
@@ -210,13 +210,10 @@ fn collectors_from_env(
     let mut address = CollectorAddress::parse(&endpoint, format, !is_insecure)?;
     if format == CollectorFormat::Http && env("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").is_none() {
         // The general endpoint is a base URL. Traces have their own path below it.
-        address.path = format!(
-            "{}/v1/traces",
-            address
-                .path
-                .trim_end_matches('/')
-                .trim_end_matches("/v1/traces")
-        );
+        let end = address.path.find('?').unwrap_or(address.path.len());
+        let (path, query) = address.path.split_at(end);
+        let base = path.trim_end_matches('/').trim_end_matches("/v1/traces");
+        address.path = format!("{base}/v1/traces{query}");
     }
 
     let mut headers = HeaderMap::new();
@@ -305,7 +302,9 @@ impl CollectorAddress {
         format: CollectorFormat,
         is_secure: bool,
     ) -> Result<Self, InvalidTraceSetting> {
-        let invalid = || InvalidTraceSetting::Address(endpoint.to_owned());
+        // The query may have a key.
+        let without_query = endpoint.split('?').next().unwrap_or_default();
+        let invalid = || InvalidTraceSetting::Address(without_query.to_owned());
         let endpoint = endpoint.trim();
         let (is_url, is_secure) = match endpoint.split_once("://") {
             Some(("https", _)) => (true, true),
@@ -327,11 +326,12 @@ impl CollectorAddress {
             .ok_or_else(invalid)?
             .to_owned();
         let port = url.port_u16().unwrap_or(match (format, is_url, is_secure) {
-            (CollectorFormat::Grpc, _, _) => 4_317,
-            (CollectorFormat::Zipkin, false, _) => 9_411,
-            (CollectorFormat::Http | CollectorFormat::Zipkin, true, true) => 443,
+            (_, true, true) => 443,
             (CollectorFormat::Http | CollectorFormat::Zipkin, true, false) => 80,
+            // gRPC in clear text is a collector nearby, which has the standard port.
+            (CollectorFormat::Grpc, _, _) => 4_317,
             (CollectorFormat::Http, false, _) => 4_318,
+            (CollectorFormat::Zipkin, false, _) => 9_411,
         });
         let path = match (format, url.path()) {
             (CollectorFormat::Grpc, _) => {
@@ -342,10 +342,15 @@ impl CollectorAddress {
             (CollectorFormat::Http | CollectorFormat::Zipkin, path) => path,
         };
 
+        let path = match url.query() {
+            Some(query) if format != CollectorFormat::Grpc => format!("{path}?{query}"),
+            _ => path.to_owned(),
+        };
+
         Ok(Self {
             host,
             port,
-            path: path.to_owned(),
+            path,
             is_secure,
         })
     }

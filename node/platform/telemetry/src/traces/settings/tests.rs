@@ -45,6 +45,32 @@ fn collector(yaml: &str, variables: &[(&str, &str)]) -> (CollectorFormat, String
 const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 
 #[test]
+fn a_url_keeps_its_query_and_has_the_port_of_its_scheme() {
+    let zipkin = "{zipkin: {endpointAddress: 'https://z/trace/v1?Api-Key=k&Data-Format=zipkin'}}";
+    assert_eq!(
+        collector(zipkin, &[]).1,
+        "https://z:443/trace/v1?Api-Key=k&Data-Format=zipkin"
+    );
+
+    let otlp = |endpoint, protocol| {
+        let variables = [
+            ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint),
+            ("OTEL_EXPORTER_OTLP_PROTOCOL", protocol),
+        ];
+        collector("{}", &variables).1
+    };
+    assert_eq!(otlp("https://c", ""), format!("https://c:443{EXPORT}"));
+    assert_eq!(otlp("c", ""), format!("https://c:4317{EXPORT}"));
+    assert_eq!(
+        otlp("https://c/otlp/?key=k", "http"),
+        "https://c:443/otlp/v1/traces?key=k"
+    );
+
+    let error = all("{zipkin: {endpointAddress: 'ftp://z?Api-Key=s3cret'}}", &[]).unwrap_err();
+    assert!(!error.contains("s3cret"), "{error}");
+}
+
+#[test]
 fn a_configuration_names_the_collector() {
     let (format, at, rate) = collector(
         "{otel: {endpointAddress: 'c:4317', protocol: grpc, isSecure: false}, samplingRate: '1'}",
