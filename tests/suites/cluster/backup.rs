@@ -1,5 +1,6 @@
 //! Backups of a cluster under load that loses a node, and then all of its disks.
 
+mod locked_bucket;
 mod million;
 pub mod transfers;
 

@@ -33,7 +33,9 @@ use tokio::sync::{Notify, watch};
 
 use crate::capture::ClusterSource;
 use crate::driver::{self, DriverProgress};
-use crate::problems::{BACKUP_CHAIN_BROKEN, BACKUP_FAILING, BACKUP_GAP, BACKUP_KEYS_DIFFER};
+use crate::problems::{
+    BACKUP_CHAIN_BROKEN, BACKUP_FAILING, BACKUP_GAP, BACKUP_KEYS_DIFFER, BACKUP_NOT_DELETED,
+};
 use crate::source::BackupSource;
 use crate::{BackupKey, BackupStore, BackupUrl};
 
@@ -354,7 +356,7 @@ impl ContinuousBackup {
         tokio::select! {
             biased;
             () = replaced => {}
-            () = driver::remove_old_backups(&inner.store, cluster, inner.retention) => {}
+            () = driver::remove_old_backups(&inner.store, cluster, inner.retention, problems) => {}
             () = driver::back_up_continuously(
                 source,
                 &inner.store,
@@ -365,6 +367,7 @@ impl ContinuousBackup {
         }
 
         problems.set(BACKUP_CHAIN_BROKEN, None);
+        problems.set(BACKUP_NOT_DELETED, None);
         inner.state.send_modify(|state| {
             state.is_driving = false;
             state.is_store_failing = false;

@@ -21,12 +21,14 @@ mod open_backup;
 use std::time::Duration;
 
 use callboard_base::clock;
+use callboard_base::problems::{NodeProblems, Problem};
 use callboard_types::{Backoff, Timestamp};
 use futures_util::future::BoxFuture;
 use open_backup::OpenBackup;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::problems::BACKUP_NOT_DELETED;
 use crate::source::{BackupSource, ClusterCut, SourceError};
 use crate::{BackupStore, BackupSummary};
 
@@ -190,21 +192,31 @@ pub async fn back_up_continuously(
 
 /// Removes the continuous backups of the cluster with this id when they are older than `retention`.
 /// It runs until it is dropped. Run it beside the driver: a removal may take minutes.
-pub async fn remove_old_backups(store: &BackupStore, cluster: &str, retention: Duration) {
+pub async fn remove_old_backups(
+    store: &BackupStore,
+    cluster: &str,
+    retention: Duration,
+    problems: &NodeProblems,
+) {
     let interval = (retention / 4).clamp(MIN_REMOVAL_INTERVAL, MAX_REMOVAL_INTERVAL);
     tokio::time::sleep(interval.min(FIRST_REMOVAL_DELAY)).await;
 
     loop {
         // A clock that jumps forward must not make the backups old.
         let now = clock::wall().min(clock::steady());
-        match store.remove_old(cluster, retention, now).await {
-            Ok(removed) => {
-                for id in &removed {
-                    tracing::info!(%id, "an old backup is removed");
-                }
-            }
-            Err(error) => tracing::warn!(%error, "old backups cannot be removed"),
+        let result = store.remove_old(cluster, retention, now).await;
+        for id in result.iter().flatten() {
+            tracing::info!(%id, "an old backup is removed");
         }
+
+        let problem = result.err().map(|error| {
+            Problem::new(
+                BACKUP_NOT_DELETED,
+                format!("old backups pile up: {error}"),
+                "allow the node to delete there, or raise --backup-keep above the time for which the bucket keeps them",
+            )
+        });
+        problems.set(BACKUP_NOT_DELETED, problem);
         tokio::time::sleep(interval).await;
     }
 }

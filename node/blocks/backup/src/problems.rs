@@ -11,4 +11,6 @@ callboard_base::problem_kinds! {
     BACKUP_GAP = warning("backup-gap", 280);
     /// Only some of the nodes that back up to one URL have a key.
     BACKUP_KEYS_DIFFER = warning("backup-keys-differ", 290).cluster_wide();
+    /// Backups that are older than `--backup-keep` cannot be deleted, so they pile up.
+    BACKUP_NOT_DELETED = warning("backup-not-deleted", 295);
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
@@ -464,8 +464,10 @@ fn connect(location: &BackupLocation) -> object_store::Result<Arc<dyn ObjectStor
 
     match cloud {
         CloudStorage::S3 => {
+            // A bucket with Object Lock refuses an upload without a checksum.
             let mut builder = AmazonS3Builder::from_env()
                 .with_bucket_name(bucket)
+                .with_checksum_algorithm(Checksum::SHA256)
                 .with_retry(retry);
             for (name, value) in options {
                 builder = builder.with_config(name.parse()?, value);
