@@ -169,6 +169,12 @@ impl RedisServer {
         succeeds(&mut self.cli(&[]), commands.concat().as_bytes());
     }
 
+    /// Creates a user with these rights, and returns the URL that names it.
+    fn add_user(&self, rights: &[&str]) -> String {
+        self.ask(&[&["ACL", "SETUSER", "reader", "on", ">read", "~*"], rights].concat());
+        format!("redis://reader:read@127.0.0.1:{}", self.port)
+    }
+
     fn import(&self, node: &Node, password: &str, flags: &[&str]) -> Result<String, String> {
         let url = format!("redis://127.0.0.1:{}", self.port);
         attempt(
@@ -363,8 +369,29 @@ async fn all_masters_of_a_redis_cluster_are_read() {
             .all(|server| server.ask(&["DBSIZE"]).trim() != "0")
     );
     let node = Setup::new(APP).ready().await;
-    one.import(&node, PASSWORD, &[]).expect("an import");
+    let url = one.add_user(&["+@read"]);
+    let refusal = attempt(&mut node.client_command(&["import", &url]), b"").unwrap_err();
+    assert!(refusal.contains("+cluster|nodes"), "{refusal}");
+
+    for server in [&one, &other] {
+        server.add_user(&["+@read", "+cluster|nodes"]);
+    }
+    succeeds(&mut node.client_command(&["import", &url]), b"");
     assert_eq!(exported(&node).len(), 100);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs redis-server: make sdk-all"]
+async fn a_user_who_may_only_read_can_import() {
+    let redis = RedisServer::start(&[]).await;
+    redis.save_many(3);
+    let node = Setup::new(APP).ready().await;
+
+    succeeds(
+        &mut node.client_command(&["import", &redis.add_user(&["+@read"])]),
+        b"",
+    );
+    assert_eq!(exported(&node).len(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,9 +7,10 @@
 //! `SCAN` returns each key that exists during the whole scan, but it is not a snapshot. In a Redis
 //! Cluster it covers only one node, so each master is scanned.
 //!
-//! Sources: Dapr's page "Redis" of "Work with backend state stores"; the pages of Redis on `SCAN`
-//! and `CLUSTER NODES`.
+//! Sources: Dapr's page "Redis" of "Work with backend state stores"; the pages of Redis on `SCAN`,
+//! `HELLO` and `CLUSTER NODES`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
@@ -156,12 +157,14 @@ impl RedisSource {
     /// Returns the server in the URL, or all masters if it belongs to a cluster.
     fn servers(&self) -> anyhow::Result<Vec<ConnectionInfo>> {
         let mut connection = connect(&self.0)?;
-        let cluster_info: String = cmd("INFO").arg("cluster").query(&mut connection)?;
-        if !cluster_info.contains("cluster_enabled:1") {
+        if !is_cluster(&mut connection)? {
             return Ok(vec![self.0.clone()]);
         }
 
-        let nodes: String = cmd("CLUSTER").arg("NODES").query(&mut connection)?;
+        let nodes: String = cmd("CLUSTER")
+            .arg("NODES")
+            .query(&mut connection)
+            .context("list the masters of the cluster, for which the user needs +cluster|nodes")?;
         Ok(parse_masters(&nodes)?
             .into_iter()
             .map(|(host, port)| self.server_at(host, port))
@@ -191,6 +194,22 @@ impl RedisSource {
             ConnectionAddr::Tcp(host, port)
         };
         self.0.clone().set_addr(address)
+    }
+}
+
+/// Whether the server is a node of a Redis Cluster.
+fn is_cluster(connection: &mut Connection) -> anyhow::Result<bool> {
+    match cmd("INFO").arg("cluster").query::<String>(connection) {
+        Ok(info) => Ok(info.contains("cluster_enabled:1")),
+        // `+@read` does not include `INFO`. Every server with such rights allows `HELLO` to all.
+        Err(error) if error.code() == Some("NOPERM") => {
+            let mut fields: BTreeMap<String, Value> = cmd("HELLO").arg(2).query(connection)?;
+            let mode = fields
+                .remove("mode")
+                .context("the answer to HELLO has no mode")?;
+            Ok(redis::from_redis_value::<String>(mode)? == "cluster")
+        }
+        Err(error) => Err(error.into()),
     }
 }
 
