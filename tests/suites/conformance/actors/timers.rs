@@ -261,19 +261,19 @@ async fn a_timer_of_a_type_that_is_not_hosted_is_500_and_deleting_it_204() {
     let stage = stage().await;
     let response = stage
         .node
-        .post("/v1.0/actors/nobody/a/timers/t")
+        .post("/v1.0/actors/Unhosted/a/timers/t")
         .json(&json!({"dueTime": "1h"}))
         .send()
         .await;
     response.expect_error(
         500,
         "ERR_ACTOR_TIMER_CREATE",
-        "error creating actor timer: can't create timer for actor nobody||a: actor type not \
+        "error creating actor timer: can't create timer for actor Unhosted||a: actor type not \
          registered",
     );
     stage
         .node
-        .delete("/v1.0/actors/nobody/a/timers/t")
+        .delete("/v1.0/actors/Unhosted/a/timers/t")
         .send()
         .await
         .expect_empty();
@@ -309,7 +309,7 @@ async fn timers_are_read_and_listed_over_http_and_grpc() {
     );
     let deleted = get(CAT, "/deleted").await;
     deleted.expect_error(404, "ERR_ACTOR_TIMER_NOT_FOUND", "deleted");
-    let unhosted = get("nobody", "").await;
+    let unhosted = get("Unhosted", "").await;
     unhosted.expect_error(403, "ERR_ACTOR_TIMER_NON_HOSTED", "hosted actor types");
 
     let mut client = callboard_tests::grpc::client(&stage.node).await;

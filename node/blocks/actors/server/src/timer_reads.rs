@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::host::timers::HostTimers;
 use crate::protocol::gateway_rights::may_host;
 
-/// How much data the timers of one node may have in a list.
+/// How many bytes the timers of one node may have in a list.
 const MAX_LISTED_BYTES: usize = 2 << 20;
 
 /// Asks for an actor's timer of one name, or for all its timers.
@@ -76,12 +76,21 @@ impl TimerQuery {
         if let Some(wanted) = &self.name {
             changes.retain(|(name, _, _)| name == wanted);
         } else {
-            let data = changes
-                .iter()
-                .filter_map(|(_, _, request)| request.as_ref()?.data.as_ref());
-            if data.map(Bytes::len).sum::<usize>() > MAX_LISTED_BYTES {
+            let sizes = changes.iter().filter_map(|(name, _, request)| {
+                let request = request.as_deref()?;
+                let texts = [
+                    name,
+                    &request.callback,
+                    &request.due_time,
+                    &request.period,
+                    &request.ttl,
+                ];
+                let data = request.data.as_ref().map_or(0, Bytes::len);
+                Some(data + texts.into_iter().map(String::len).sum::<usize>())
+            });
+            if sizes.sum::<usize>() > MAX_LISTED_BYTES {
                 return Err(format!(
-                    "the timers have more than {MAX_LISTED_BYTES} bytes of data: read them by name"
+                    "the timers have more than {MAX_LISTED_BYTES} bytes: read them by name"
                 ));
             }
         }
