@@ -31,11 +31,6 @@
     </dependency>
     <dependency>
       <groupId>io.dapr</groupId>
-      <artifactId>dapr-sdk-workflows</artifactId>
-      <version>${dapr.version}</version>
-    </dependency>
-    <dependency>
-      <groupId>io.dapr</groupId>
       <artifactId>dapr-sdk-springboot</artifactId>
       <version>${dapr.version}</version>
     </dependency>

@@ -57,6 +57,8 @@ const GO: &str = "CALLBOARD_SDK_GO";
 const RUST: &str = "CALLBOARD_SDK_RUST";
 /// A directory with the classes of `tests/sdk/java` and, in `lib`, everything they need.
 const JAVA: &str = "CALLBOARD_SDK_JAVA";
+/// The same for `tests/sdk/java-workflows`.
+const JAVA_WORKFLOWS: &str = "CALLBOARD_SDK_JAVA_WORKFLOWS";
 
 /// Starting an interpreter and its packages on a busy machine.
 const STARTED_WITHIN: Duration = Duration::from_secs(60);

@@ -15,7 +15,9 @@ use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use self::deployments::survives_deployments;
-use super::{GO, JAVA, Kit, SPOKEN_WITHIN, STARTED_WITHIN, class_path, node, program, python};
+use super::{
+    GO, JAVA_WORKFLOWS, Kit, SPOKEN_WITHIN, STARTED_WITHIN, class_path, node, program, python,
+};
 
 const OUTPUTS: [&str; 9] = [
     "chain 8",
@@ -211,7 +213,7 @@ async fn a_java_worker_runs_workflows_through_restarts_of_its_node() {
         &[
             "java",
             "-cp",
-            &class_path(JAVA, "io.dapr"),
+            &class_path(JAVA_WORKFLOWS, "io.dapr"),
             "callboard.Workflows",
         ],
     )
@@ -234,7 +236,7 @@ async fn a_deployment_of_go_workers_fails_no_instance() {
 #[tokio::test]
 #[ignore = "needs the Java packages: make sdk-all"]
 async fn a_deployment_of_java_workers_fails_no_instance() {
-    let classes = class_path(JAVA, "io.dapr");
+    let classes = class_path(JAVA_WORKFLOWS, "io.dapr");
     survives_deployments(
         Kit::Java,
         &["java", "-cp", &classes, "callboard.Deployment"],
