@@ -48,10 +48,14 @@ impl IngressNode {
         }
     }
 
+    pub fn environment_file(&self) -> PathBuf {
+        self.directory.path().join("environment.yaml")
+    }
+
     /// Replaces the environment file while the node runs.
     pub fn set_environment(&self, environment: &Value) {
-        let file = self.directory.path().join("environment.yaml");
-        std::fs::write(file, environment.to_string()).expect("write the environment");
+        std::fs::write(self.environment_file(), environment.to_string())
+            .expect("write the environment");
     }
 
     pub fn address(&self) -> SocketAddr {

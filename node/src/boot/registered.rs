@@ -100,8 +100,8 @@ fn connect_app(
         .config
         .registry
         .contract
-        .as_ref()
-        .map(std::fs::read_to_string)
+        .as_deref()
+        .map(callboard_resources::read_text)
         .transpose();
     let contract = contract.context("read the contract of the app (--app-contract)")?;
     if app_url.is_none() {

@@ -4,10 +4,12 @@
 //! The override sets variables and leaves the command lines alone. So it follows later changes of
 //! the project, and contains none of its secrets.
 //!
-//! `project` reads the files with the help of `syntax`. `sidecar` converts one service,
-//! `components` checks the resources that it mounts, and `notes` lists what is not carried over.
+//! `project` reads the files with the help of `env_file` and `syntax`. `sidecar` converts one
+//! service, `components` checks the resources that it mounts, and `notes` lists what is not carried
+//! over.
 
 mod components;
+mod env_file;
 mod notes;
 mod project;
 mod sidecar;
@@ -96,7 +98,7 @@ fn build_override(
 
     let mut sidecars = Vec::new();
     for service in project.services() {
-        match ComposeSidecar::detect(service, notes) {
+        match ComposeSidecar::detect(service, notes)? {
             Some(sidecar) => sidecars.push(sidecar),
             None => check_other_service(service, notes),
         }

@@ -4,6 +4,7 @@ mod background;
 mod bundles;
 mod caches;
 mod cluster;
+mod files;
 mod following;
 mod handshakes;
 mod hooks;

@@ -111,7 +111,8 @@ fn client_config() -> anyhow::Result<Arc<ClientConfig>> {
         return Ok(tls::public());
     };
 
-    let pem = std::fs::read_to_string(&path)
+    let pem = std::fs::read(&path)
+        .and_then(|bytes| Ok(callboard_util::text::decode(&bytes)?.into_owned()))
         .with_context(|| format!("{CA_FILE}: cannot read {}", path.display()))?;
     let config = tls::endpoint(&ClientTls {
         root_ca: Some(pem),

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use callboard_os::own_files::{OwnFiles, is_yaml};
+use callboard_util::text;
 
 use super::Error;
 
 /// The maximum size of a file. It stops a read of a device that never ends.
 const MAX_FILE_BYTES: u64 = 64 << 20;
 
-/// Reads a text file in UTF-8 or UTF-16, with or without a byte order mark, as different editors
-/// save it.
+/// Reads a text file in UTF-8, or in the encoding that its byte order mark names.
 ///
 /// # Errors
 ///
@@ -32,23 +32,7 @@ fn read_bounded(file: impl Read) -> io::Result<String> {
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
-    decode(bytes)
-}
-
-fn decode(bytes: Vec<u8>) -> io::Result<String> {
-    let decode_utf16 = |word: fn([u8; 2]) -> u16| {
-        let words = bytes[2..]
-            .chunks(2)
-            .map(|pair| word([pair[0], pair.get(1).copied().unwrap_or_default()]));
-        String::from_utf16(&words.collect::<Vec<_>>()).map_err(io::Error::other)
-    };
-
-    match bytes.as_slice() {
-        [0xff, 0xfe, ..] => decode_utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => decode_utf16(u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, text @ ..] => String::from_utf8(text.to_vec()).map_err(io::Error::other),
-        _ => String::from_utf8(bytes).map_err(io::Error::other),
-    }
+    Ok(text::decode(&bytes)?.into_owned())
 }
 
 /// The texts of all files, ordered by directory and then by name.

@@ -5,6 +5,7 @@
 //! | [`Instant`] | a reading of the monotonic clock, which pure code takes as an argument |
 //! | [`wall_clock`] | detects steps of the wall clock |
 //! | [`parse`] | reads names, JSON, sizes and durations |
+//! | [`text`] | decodes the files of users |
 //! | [`wildcard`] | matches patterns with `*` |
 //! | [`human`] | writes numbers, sizes and times for people |
 //! | [`work`] | limits the steps and the memory that one input may cost |
@@ -18,6 +19,7 @@
 pub mod human;
 mod instant;
 pub mod parse;
+pub mod text;
 pub mod wall_clock;
 pub mod wildcard;
 pub mod work;

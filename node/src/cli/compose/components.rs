@@ -99,7 +99,7 @@ fn load(sidecar: &ComposeSidecar<'_>) -> anyhow::Result<Resources> {
     }
 
     let source = ResourceSource {
-        namespace: service.environment().get("NAMESPACE").map(str::to_owned),
+        namespace: service.environment()?.get("NAMESPACE").map(str::to_owned),
         // The variables of this process are not those of the container.
         env: |_| None,
         ..crate::boot::resource_source(config)

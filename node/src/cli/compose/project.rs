@@ -14,6 +14,7 @@ use callboard_os::env::ProcessEnv;
 use callboard_resources::{merge_keys, read_text};
 use serde_yaml_ng::{Mapping, Value};
 
+use super::env_file;
 use super::syntax::{self, ComposeVariables};
 
 /// The files that Compose looks for, in its order.
@@ -38,8 +39,13 @@ impl ComposeProject {
     /// Reads `files`, or the default files of the working directory if there are none.
     pub fn read(files: &[PathBuf], env: &ProcessEnv) -> anyhow::Result<Self> {
         let working_dir = Path::new(env.get("PWD").unwrap_or("."));
+        // Without `-f`, the `.env` of the working directory may name the files, and its variables win.
+        let mut variables = process_variables(env);
         let files = match files {
-            [] => default_files(working_dir, env),
+            [] => {
+                variables = with_env_file(variables, working_dir)?;
+                default_files(working_dir, &variables)
+            }
             files => files.to_vec(),
         };
         let first = files
@@ -59,7 +65,7 @@ impl ComposeProject {
         let project = Self {
             model,
             directory: directory.to_owned(),
-            variables: read_variables(directory, env),
+            variables: with_env_file(variables, directory)?,
         };
 
         ensure!(
@@ -196,26 +202,32 @@ impl<'a> ComposeService<'a> {
     }
 
     /// Returns the variables of `environment` and `env_file`.
-    pub fn environment(self) -> ProcessEnv {
+    pub fn environment(self) -> anyhow::Result<ProcessEnv> {
         let project = self.project;
-        let mut variables: ComposeVariables = entries(&self.fields["environment"])
-            .filter_map(|(name, value)| {
+        let mut variables = ComposeVariables::new();
+        for file in items(&self.fields["env_file"]) {
+            let path = project.text(file.get("path").unwrap_or(file));
+            let known = variables
+                .clone()
+                .into_iter()
+                .chain(project.variables.clone());
+            variables.extend(env_file::read(
+                &project.directory.join(path),
+                &known.collect(),
+            )?);
+        }
+
+        variables.extend(
+            entries(&self.fields["environment"]).filter_map(|(name, value)| {
                 let value = if value.is_null() {
                     project.variables.get(name)?.clone()
                 } else {
                     project.text(value)
                 };
                 Some((name.to_owned(), value))
-            })
-            .collect();
-
-        for file in items(&self.fields["env_file"]).iter().rev() {
-            let path = project
-                .directory
-                .join(project.text(file.get("path").unwrap_or(file)));
-            syntax::add_env_file(&read_text(&path).unwrap_or_default(), &mut variables);
-        }
-        variables.into_iter().collect()
+            }),
+        );
+        Ok(variables.into_iter().collect())
     }
 
     /// Returns the service whose network namespace this one uses, which may be itself. Returns
@@ -283,9 +295,14 @@ impl<'a> ComposeService<'a> {
 }
 
 /// Returns the files of `COMPOSE_FILE`, or else the default file and its override.
-fn default_files(directory: &Path, env: &ProcessEnv) -> Vec<PathBuf> {
-    if let Some(list) = read_variables(directory, env).get("COMPOSE_FILE") {
-        return list.split(':').map(|name| directory.join(name)).collect();
+fn default_files(directory: &Path, variables: &ComposeVariables) -> Vec<PathBuf> {
+    let setting = |name: &str| variables.get(name).filter(|value| !value.is_empty());
+    if let Some(list) = setting("COMPOSE_FILE") {
+        let separator = setting("COMPOSE_PATH_SEPARATOR").map_or(":", String::as_str);
+        return list
+            .split(separator)
+            .map(|name| directory.join(name))
+            .collect();
     }
 
     [".", ".override."]
@@ -299,22 +316,21 @@ fn default_files(directory: &Path, env: &ProcessEnv) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Returns the variables of the process, and those of the directory's `.env` file.
-fn read_variables(directory: &Path, env: &ProcessEnv) -> ComposeVariables {
-    let mut variables = env
-        .names()
-        .map(|name| {
-            (
-                name.to_owned(),
-                env.get(name).unwrap_or_default().to_owned(),
-            )
-        })
-        .collect();
-    syntax::add_env_file(
-        &read_text(&directory.join(".env")).unwrap_or_default(),
-        &mut variables,
-    );
-    variables
+fn process_variables(env: &ProcessEnv) -> ComposeVariables {
+    let pair = |name: &str| {
+        (
+            name.to_owned(),
+            env.get(name).unwrap_or_default().to_owned(),
+        )
+    };
+    env.names().map(pair).collect()
+}
+
+/// Adds those variables of the directory's `.env` file that are not set yet.
+fn with_env_file(set: ComposeVariables, directory: &Path) -> anyhow::Result<ComposeVariables> {
+    let mut variables = env_file::read(&directory.join(".env"), &set)?;
+    variables.extend(set);
+    Ok(variables)
 }
 
 fn read_file(path: &Path) -> anyhow::Result<Value> {

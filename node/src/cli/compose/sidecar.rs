@@ -6,6 +6,7 @@
 use std::ffi::OsString;
 
 use callboard_config::Config;
+use callboard_os::env::ProcessEnv;
 use callboard_os::program_name::ProgramName;
 use serde_json::{Value, json};
 
@@ -34,16 +35,23 @@ pub struct ComposeSidecar<'a> {
 impl<'a> ComposeSidecar<'a> {
     /// Returns `None` if the service is no sidecar, or one that cannot be converted. The latter
     /// gets a note.
-    pub fn detect(service: ComposeService<'a>, notes: &mut ComposeNotes) -> Option<Self> {
+    pub fn detect(
+        service: ComposeService<'a>,
+        notes: &mut ComposeNotes,
+    ) -> anyhow::Result<Option<Self>> {
         if !runs_dapr(service) {
-            return None;
+            return Ok(None);
         }
-        Self::read(service, notes)
-            .inspect_err(|reason| notes.add(ComposeRemedy::ConvertByHand, service.name, *reason))
-            .ok()
+        let sidecar = Self::read(service, &service.environment()?, notes)
+            .inspect_err(|reason| notes.add(ComposeRemedy::ConvertByHand, service.name, *reason));
+        Ok(sidecar.ok())
     }
 
-    fn read(service: ComposeService<'a>, notes: &mut ComposeNotes) -> Result<Self, &'static str> {
+    fn read(
+        service: ComposeService<'a>,
+        env: &ProcessEnv,
+        notes: &mut ComposeNotes,
+    ) -> Result<Self, &'static str> {
         // Compose would build the project's Dockerfile, and give the result our image's name.
         if service.has("build") {
             return Err("Dapr is in an image that the project builds");
@@ -56,8 +64,7 @@ impl<'a> ComposeSidecar<'a> {
         } = parse(service.command_line())
             .ok_or("the command is not daprd with its flags, and Callboard's image has no shell")?;
 
-        let (launch, value_errors) =
-            resolve::resolve_lenient(flags, &service.environment(), ProgramName::Daprd, None);
+        let (launch, value_errors) = resolve::resolve_lenient(flags, env, ProgramName::Daprd, None);
         errors.extend(value_errors);
         if !errors.is_empty() {
             notes.add(

@@ -54,20 +54,6 @@ fn is_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-/// Adds the variables of an `.env` file that are not set yet.
-pub fn add_env_file(text: &str, variables: &mut ComposeVariables) {
-    for line in text.lines() {
-        let line = line.trim().trim_start_matches("export ");
-        if let Some((name, value)) = line.split_once('=') {
-            let value = value
-                .split_once(" #")
-                .map_or(value, |(value, _comment)| value);
-            let value = interpolate(value.trim().trim_matches(['"', '\'']), variables);
-            variables.entry(name.trim().to_owned()).or_insert(value);
-        }
-    }
-}
-
 /// Splits a command line into words, with the quotes and backslashes of a shell.
 pub fn split_words(line: &str) -> Vec<String> {
     let mut words = Vec::new();

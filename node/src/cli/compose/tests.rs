@@ -227,6 +227,20 @@ fn the_override_brings_a_join_token_unless_the_project_has_one() {
 }
 
 #[test]
+fn the_last_list_of_files_counts_with_its_separator() {
+    let env = "COMPOSE_FILE=a.yaml\nCOMPOSE_PATH_SEPARATOR: ;\nCOMPOSE_FILE=a.yaml;b.yaml";
+    let text = convert(&[
+        ("a.yaml", "services: {a: {command: daprd -app-id a}}"),
+        ("b.yaml", "services: {b: {command: daprd -app-id b}}"),
+        (".env", env),
+    ]);
+
+    let services = services(&text.unwrap());
+    let names: Vec<_> = services.as_object().unwrap().keys().collect();
+    assert_eq!(names, ["callboard", "a", "b"]);
+}
+
+#[test]
 fn a_project_that_cannot_be_converted_is_an_error() {
     assert!(convert(&[]).unwrap_err().to_string().contains("-f"));
     for (file, expected) in [
@@ -247,8 +261,10 @@ fn a_project_that_cannot_be_converted_is_an_error() {
 
 #[test]
 fn variables_and_quotes_are_read_as_by_compose() {
-    let mut variables = syntax::ComposeVariables::new();
-    syntax::add_env_file("A=a\nexport B=\"${A}b\"\nEMPTY=", &mut variables);
+    let pairs = [("A", "a"), ("B", "ab"), ("EMPTY", "")];
+    let variables = pairs
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into();
     for (text, expected) in [
         ("$A/${B}}$$A", "a/ab}$A"),
         ("${EMPTY:-x}${EMPTY-y}${UNSET-z}", "xz"),

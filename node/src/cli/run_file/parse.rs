@@ -96,7 +96,7 @@ pub(super) fn read_limited(input: impl Read) -> anyhow::Result<String> {
     if bytes.len() as u64 > MAX_FILE_BYTES {
         bail!("the file is larger than {} MiB", MAX_FILE_BYTES >> 20);
     }
-    Ok(String::from_utf8(bytes)?)
+    Ok(callboard_util::text::decode(&bytes)?.into_owned())
 }
 
 /// Returns `path`, or the default run file in it if it is a directory.

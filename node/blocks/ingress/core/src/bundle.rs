@@ -13,6 +13,7 @@ pub(crate) mod unfilled;
 pub(crate) mod unread;
 pub(crate) mod xml;
 
-pub use files::{BundleError, BundleFiles, BundleKind};
+pub(crate) use files::file_text;
+pub use files::{BundleError, BundleFiles, BundleKind, document_stem};
 pub use problems::{BundleProblem, ProblemList};
 pub use xml::XmlElement;

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use crate::bundle::{BundleFiles, ProblemList, XmlElement};
+use crate::bundle::{BundleFiles, ProblemList, XmlElement, file_text};
 use crate::condition::{self, FlowCondition};
 use crate::environment::IngressEnvironment;
 use crate::template::{MessageTemplate, TemplateSyntax};
@@ -99,7 +99,7 @@ impl BundleCompiler<'_> {
                 .and_then(|name| name.strip_suffix(".properties"));
             let Some(set) = set else { continue };
 
-            let text = String::from_utf8_lossy(text);
+            let text = file_text(text).unwrap_or_default();
             for (key, _) in parse_properties(&text) {
                 property_names.push(format!("propertyset.{set}.{key}"));
             }
@@ -165,6 +165,13 @@ impl BundleCompiler<'_> {
         }
     }
 
+    /// Decodes the resource that a policy refers to by `name`, or reports why that is not possible.
+    pub fn resource_text(&mut self, name: &str, content: &[u8]) -> Option<String> {
+        let text =
+            file_text(content).map_err(|error| self.problems.error(format!("{name}: {error}")));
+        Some(text.ok()?.into_owned())
+    }
+
     /// Looks up a property of the environment, or of a file `resources/properties/<set>.properties`
     /// of the bundle.
     pub fn property(&self, set: &str, key: &str) -> Option<String> {
@@ -181,7 +188,7 @@ impl BundleCompiler<'_> {
             .files
             .files
             .get(&format!("resources/properties/{set}.properties"))?;
-        let text = String::from_utf8_lossy(file);
+        let text = file_text(file).ok()?;
         parse_properties(&text)
             .find(|(name, _)| *name == key)
             .map(|(_, value)| value.to_owned())
@@ -192,6 +199,15 @@ impl BundleCompiler<'_> {
     /// name.
     pub fn set_properties(&mut self) {
         self.names.secrets = spellings(self.environment.flow_secrets());
+        for (path, content) in &self.files.files {
+            if path.starts_with("resources/properties/")
+                && path.ends_with(".properties")
+                && let Err(error) = file_text(content)
+            {
+                self.problems.enter_file(path);
+                self.problems.error(error.to_string());
+            }
+        }
 
         let mentioned = self
             .names

@@ -204,7 +204,10 @@ pub struct TargetServer {
 
 /// The field `tls` of a target server. The default is no TLS.
 #[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
-#[serde(untagged)]
+#[serde(
+    untagged,
+    expecting = "expected true, false, or the names of stores, such as {trustStore: NAME}"
+)]
 pub enum ServerTls {
     /// TLS without stores of its own, or no TLS.
     Switch(bool),
@@ -357,7 +360,7 @@ impl IngressEnvironment {
         // The log must not show lines of the file, because they may have keys.
         let options = serde_saphyr::options! { with_snippet: false };
         let environment: Self = serde_saphyr::from_str_with_options(text, options)
-            .map_err(|error| InvalidEnvironment::Syntax(without_secrets(&error)))?;
+            .map_err(|error| InvalidEnvironment::Syntax(describe(&error)))?;
         for product in &environment.api_products {
             product.check().map_err(InvalidEnvironment::Product)?;
         }
@@ -447,9 +450,20 @@ impl IngressEnvironment {
     }
 }
 
-/// Formats an error without secrets. In `{key:s3cret}` a space is missing, so the name of the
-/// unknown field would reveal the secret.
-fn without_secrets(error: &serde_saphyr::Error) -> String {
+/// Formats an error without secrets and without the names of Rust's types.
+fn describe(error: &serde_saphyr::Error) -> String {
+    const PLAIN_WORDS: [(&str, &str); 5] = [
+        ("invalid u16", "expected a whole number from 0 to 65535"),
+        (
+            "invalid u32",
+            "expected a whole number from 0 to 4294967295",
+        ),
+        ("invalid u64", "expected a whole number of 0 or more"),
+        ("a nonzero u32", "a whole number above 0"),
+        ("null is not allowed here", "the value is missing"),
+    ];
+
+    // In `{key:s3cret}` a space is missing, so the name of the unknown field would reveal the secret.
     if let serde_saphyr::Error::SerdeUnknownField {
         expected, location, ..
     } = error.original_error()
@@ -463,12 +477,38 @@ fn without_secrets(error: &serde_saphyr::Error) -> String {
             expected.join(", ")
         );
     }
-    error.to_string()
+    let text = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
+    PLAIN_WORDS
+        .iter()
+        .fold(text, |text, (rust, plain)| text.replace(rust, plain))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_says_in_plain_words_what_is_expected() {
+        for (file, expected) in [
+            ("routeSeconds: 30s", "a whole number from 0"),
+            ("routeSeconds: 0", "a whole number above 0"),
+            ("routes: {/a: {to: }}", "the value is missing"),
+            (
+                "targetServers: [{name: a, host: b, port: 70000}]",
+                "0 to 65535",
+            ),
+            (
+                "targetServers: [{name: a, host: b, port: 1, tls: [1]}]",
+                "true, false",
+            ),
+        ] {
+            let error = IngressEnvironment::parse(file).unwrap_err().to_string();
+            assert!(
+                error.contains(expected) && error.contains("line 1"),
+                "{error}"
+            );
+        }
+    }
 
     #[test]
     fn an_upload_keeps_a_choice() {

@@ -16,7 +16,7 @@ use callboard_ingress_core::route_settings::ShortOrFull;
 use callboard_ingress_core::routing::compile_route;
 use callboard_ingress_core::secret::{EnvironmentValue, SecretSource};
 use callboard_os::own_files::{PROC_DIR, REFUSAL_REASON};
-use callboard_resources::may_read_variable;
+use callboard_resources::{may_read_variable, read_text};
 
 use super::error::SourceProblem;
 
@@ -31,6 +31,8 @@ pub struct LoadedEnvironment {
     pub source: String,
     /// The named secrets that this node failed to read, each with the reason.
     pub missing_secrets: Vec<SourceProblem>,
+    /// Whether the file has no content, not even a comment.
+    is_blank: bool,
     /// How many of the target servers come from the organization. They follow those of the file.
     managed_servers: usize,
 }
@@ -94,8 +96,15 @@ impl LoadedEnvironment {
             settings,
             source: source.to_owned(),
             missing_secrets: Vec::new(),
+            is_blank: text.trim().is_empty(),
             managed_servers: 0,
         })
+    }
+
+    /// Whether the file has lost the content that it had in `earlier`. Editors and `cp` empty a file
+    /// before they write it.
+    pub(crate) fn is_emptied_since(&self, earlier: &Self) -> bool {
+        self.is_blank && !earlier.is_blank && !earlier.source.is_empty()
     }
 
     /// Replaces the target servers and flow hooks that come from the management API.
@@ -183,7 +192,7 @@ fn read_pem(value: &mut EnvironmentValue, directory: Option<&Path>) -> Result<()
         let directory = directory.ok_or(
             "the environment of the cluster needs a PEM text, {file: PATH} or {env: NAME}",
         )?;
-        let read = std::fs::read_to_string(directory.join(text.as_str()));
+        let read = read_text(&directory.join(text.as_str()));
         *text = read
             .map_err(|error| format!("it is no PEM text, and no file that can be read: {error}"))?;
     }

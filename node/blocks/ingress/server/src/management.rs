@@ -388,8 +388,9 @@ impl ManagementApi<'_> {
 
     /// Replaces the cluster's environment file, if everything that is deployed can run with it.
     pub async fn set_environment(&self, text: Bytes) -> Result<(), ManagementError> {
-        let yaml = String::from_utf8_lossy(&text).into_owned();
         let bad_request = |reason: String| refuse(StatusCode::BAD_REQUEST, reason);
+        let yaml =
+            callboard_util::text::decode(&text).map_err(|error| bad_request(error.to_string()))?;
         let (source, directory) = ("", None);
         let environment =
             LoadedEnvironment::parse(&yaml, source, directory).map_err(bad_request)?;
@@ -400,7 +401,8 @@ impl ManagementApi<'_> {
                 .map_err(|error| bad_request(error.to_string()))?;
         }
 
-        let document = ClusterEnvironment::document(text, &environment.settings);
+        let document =
+            ClusterEnvironment::document(yaml.into_owned().into(), &environment.settings);
         let deployments = self.load_deployments().await?;
         let bundles = self
             .bundles_in(&deployments, &environment.settings.name)

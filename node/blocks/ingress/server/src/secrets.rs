@@ -79,11 +79,10 @@ impl NodeSecrets {
             )));
         }
 
-        let mut text = String::new();
-        self.own_files
-            .open(path)?
-            .take(MAX_SECRET_BYTES)
-            .read_to_string(&mut text)?;
+        let mut bytes = Vec::new();
+        let file = self.own_files.open(path)?;
+        file.take(MAX_SECRET_BYTES).read_to_end(&mut bytes)?;
+        let text = callboard_util::text::decode(&bytes)?;
         Ok(text.trim_end_matches(['\n', '\r']).to_owned())
     }
 }

@@ -56,7 +56,13 @@ pub(crate) fn read_local(
             file.load(source)
                 .map_err(|error| SourceProblem::new(source, error))
         }
-        (path, _) => read_environment(path.as_deref()).map_err(SourceProblem::from),
+        (path, _) => match read_environment(path.as_deref()) {
+            Ok(file) if file.is_emptied_since(&last.environment) => Err(SourceProblem::new(
+                &file.source,
+                "the file is empty; to remove all its content, write {}",
+            )),
+            result => result.map_err(SourceProblem::from),
+        },
     };
 
     let organization = last.organization.clone();
@@ -117,7 +123,7 @@ pub fn read_environment(path: Option<&Path>) -> Result<LoadedEnvironment, Ingres
     };
 
     let source = path.display().to_string();
-    let text = std::fs::read_to_string(path)
+    let text = callboard_resources::read_text(path)
         .map_err(|error| IngressFileError::Read(path.to_owned(), error))?;
     let directory = path.parent().unwrap_or(Path::new("."));
     LoadedEnvironment::parse(&text, &source, Some(directory))
@@ -164,7 +170,8 @@ fn is_bundle(path: &Path) -> bool {
 }
 
 fn is_zip(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "zip")
+    path.extension()
+        .is_some_and(|extension| extension.eq_ignore_ascii_case("zip"))
 }
 
 /// Finds the zips in a directory, and the bundles at any depth below it.
@@ -280,7 +287,7 @@ fn name_from_path(path: &Path) -> String {
 pub(crate) fn declared_name(files: &BundleFiles) -> Option<String> {
     let roots = files
         .documents("")
-        .filter_map(|(_, text)| XmlElement::parse_bundle_file(&String::from_utf8_lossy(text)).ok());
+        .filter_map(|(_, text)| XmlElement::parse_bundle_file(text).ok());
     let mut names = roots.filter_map(|root| root.attribute("name").map(str::to_owned));
     names.next().filter(|name| !name.is_empty())
 }

@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use callboard_config::CertificateFiles;
+use callboard_util::text;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -24,7 +25,9 @@ impl CertificateContent {
     /// If a file cannot be read.
     pub fn read(files: &CertificateFiles) -> Result<Self, Error> {
         let read = |path: &Path| {
-            std::fs::read(path).map_err(|why| Error::Read {
+            let pem =
+                std::fs::read(path).and_then(|bytes| Ok(text::decode(&bytes)?.as_bytes().to_vec()));
+            pem.map_err(|why| Error::Read {
                 path: path.to_owned(),
                 why,
             })

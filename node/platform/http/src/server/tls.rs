@@ -17,6 +17,7 @@ use std::time::Duration;
 use callboard_base::sockets::{TcpListener, TcpStream};
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::ServerCertificate;
+use callboard_util::text;
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -102,8 +103,14 @@ fn load_certificate(files: &ServerCertificate) -> Result<Arc<CertifiedKey>, Cert
         let path = path.clone();
         move |error| CertificateError::File(path, error)
     };
-    let chain = CertificateDer::pem_file_iter(&files.chain).and_then(Iterator::collect);
-    let key = PrivateKeyDer::from_pem_file(&files.key).map_err(file_error(&files.key))?;
+    let read = |path: &PathBuf| {
+        let pem = std::fs::read(path).and_then(|bytes| Ok(text::decode(&bytes)?.into_owned()));
+        pem.map_err(rustls::pki_types::pem::Error::Io)
+    };
+    let chain =
+        read(&files.chain).and_then(|pem| CertificateDer::pem_slice_iter(pem.as_bytes()).collect());
+    let key = read(&files.key).and_then(|pem| PrivateKeyDer::from_pem_slice(pem.as_bytes()));
+    let key = key.map_err(file_error(&files.key))?;
 
     let certified_key = CertifiedKey::new(
         chain.map_err(file_error(&files.chain))?,

@@ -1,10 +1,14 @@
 //! Packs and unpacks the zip of a bundle, which defines an Apigee proxy (`apiproxy/...`) or shared
 //! flow (`sharedflowbundle/...`). A zip is untrusted input, so its size and paths are checked.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::{Cursor, Read, Write};
+use std::sync::LazyLock;
 
 use bytes::Bytes;
+use callboard_util::text::{self, NotText};
+use regex::bytes::Regex;
 use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipArchive, ZipWriter};
 
@@ -205,8 +209,31 @@ impl BundleFiles {
     ) -> impl Iterator<Item = (&'a str, &'a Bytes)> {
         self.files.iter().filter_map(move |(path, content)| {
             let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
-            (parent == directory && name.ends_with(".xml")).then_some((&**path, content))
+            (parent == directory && document_stem(name).is_some()).then_some((&**path, content))
         })
+    }
+}
+
+/// Returns the name or path of an XML file without its extension, which may be in any case.
+pub fn document_stem(path: &str) -> Option<&str> {
+    let (stem, extension) = path.rsplit_once('.')?;
+    extension.eq_ignore_ascii_case("xml").then_some(stem)
+}
+
+/// Decodes a file of a bundle: as its byte order mark or its XML declaration says, or as UTF-8.
+pub(crate) fn file_text(content: &[u8]) -> Result<Cow<'_, str>, NotText> {
+    // Some tools write a comment before the declaration.
+    static DECLARATION: LazyLock<Regex> = LazyLock::new(|| {
+        let comment = r"<!--(?:[^-]|-[^-])*-->";
+        Regex::new(&format!(
+            r#"(?-u)\A(?:\s|{comment})*<\?xml\s[^>]*?encoding\s*=\s*["']([^"'>]*)"#
+        ))
+        .expect("a valid expression")
+    });
+
+    match DECLARATION.captures(content) {
+        Some(found) => text::decode_declared(&found[1], content),
+        None => text::decode(content),
     }
 }
 

@@ -6,6 +6,7 @@
 use callboard_util::work::{NODE_STEPS, WorkBudget, WorkMemory};
 use uppsala::{Document, NodeId, NodeKind, Parser};
 
+use super::file_text;
 use crate::extract::DocumentError;
 use crate::xml_shape::{MAX_DEPTH, XmlShape};
 
@@ -34,10 +35,11 @@ impl XmlElement {
     ///
     /// # Errors
     ///
-    /// The text is not an XML document, or has a DTD.
-    pub fn parse_bundle_file(text: &str) -> Result<Self, DocumentError> {
+    /// The file is not in its declared encoding, is not an XML document, or has a DTD.
+    pub fn parse_bundle_file(content: &[u8]) -> Result<Self, DocumentError> {
+        let text = file_text(content).map_err(DocumentError::invalid)?;
         let (root, _memory) =
-            Self::parse_with(text, Some(LITERAL_ELEMENT), &WorkBudget::default())?;
+            Self::parse_with(&text, Some(LITERAL_ELEMENT), &WorkBudget::default())?;
         Ok(root)
     }
 
@@ -304,9 +306,31 @@ mod tests {
     }
 
     #[test]
+    fn a_file_is_read_in_the_encoding_that_it_declares() {
+        let read = |file: &[u8]| {
+            let root = XmlElement::parse_bundle_file(file);
+            root.map_or_else(|error| error.to_string(), |root| root.text)
+        };
+        assert_eq!(
+            read(b"<?xml version='1.0' encoding='ISO-8859-1'?><a>Caf\xe9</a>"),
+            "Café"
+        );
+        assert_eq!(
+            read(b"<!-- a -->\n<?xml version=\"1.0\" encoding=\"GBK\"?><a>\xd6\xd0</a>"),
+            "中"
+        );
+        assert_eq!(read(b"\xff\xfe<\0a\0>\0\xe9\0<\0/\0a\0>\0"), "é");
+        // The declaration of a payload says nothing about the file.
+        assert!(read("<a><![CDATA[<?xml encoding='GBK'?>é]]></a>".as_bytes()).ends_with('é'));
+
+        assert!(read(b"<a>\nCaf\xe9</a>").contains("line 2 is not valid UTF-8"));
+        assert!(read(b"<?xml version='1.0' encoding='IBM037'?><a/>").contains("IBM037"));
+    }
+
+    #[test]
     fn a_payload_may_be_xml() {
         let root = XmlElement::parse_bundle_file(
-            "<Set><Payload contentType='text/xml'>\n<a b=\"1\">{x}</a></Payload></Set>",
+            b"<Set><Payload contentType='text/xml'>\n<a b=\"1\">{x}</a></Payload></Set>",
         )
         .unwrap();
         assert_eq!(root.child_text("Payload"), Some("<a b=\"1\">{x}</a>"));
@@ -317,10 +341,8 @@ mod tests {
             "<?xml version='1.0'?>",
             "<!-- a --><?xml version='1.0'?>",
         ] {
-            let root = XmlElement::parse_bundle_file(&format!(
-                "{before}<Set><Payload><![CDATA[{soap}]]></Payload></Set>"
-            ))
-            .unwrap();
+            let file = format!("{before}<Set><Payload><![CDATA[{soap}]]></Payload></Set>");
+            let root = XmlElement::parse_bundle_file(file.as_bytes()).unwrap();
             assert_eq!(root.child_text("Payload"), Some(soap), "{before}");
         }
     }

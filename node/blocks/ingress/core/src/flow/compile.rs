@@ -14,7 +14,7 @@ use super::steps::{FlowStep, SharedFlowCall, SharedFlowParameter, StepAction, st
 use crate::bundle::misplaced::{correct_flows, correct_policy};
 use crate::bundle::unfilled::check_placeholders;
 use crate::bundle::unread::{check_elements, check_flags, refuse_steps};
-use crate::bundle::{BundleFiles, BundleKind, ProblemList, XmlElement};
+use crate::bundle::{BundleFiles, BundleKind, ProblemList, XmlElement, document_stem};
 use crate::compile::BundleCompiler;
 use crate::environment::IngressEnvironment;
 use crate::flow_hook::HookPoint;
@@ -140,7 +140,7 @@ impl FlowCompiler<'_> {
         for (path, content) in files.documents(directory) {
             let path = format!("{prefix}{path}");
             self.base.problems.enter_file(&path);
-            match XmlElement::parse_bundle_file(&String::from_utf8_lossy(content)) {
+            match XmlElement::parse_bundle_file(content) {
                 // A policy is checked when a step uses it.
                 Ok(element) if root.is_none() => documents.push((path, element)),
                 Ok(mut element) if root == Some(element.name.as_str()) => {
@@ -232,14 +232,13 @@ impl FlowCompiler<'_> {
             return Some(reference.to_owned());
         }
 
-        let file = format!(
-            "policies/{}.xml",
-            reference.strip_suffix(".xml").unwrap_or(reference)
-        );
+        let stem = format!("policies/{}", document_stem(reference).unwrap_or(reference));
         let found = self
             .policies
             .iter()
-            .filter(|(_, entry)| entry.file.ends_with(&file))
+            .filter(|(_, entry)| {
+                document_stem(&entry.file).is_some_and(|file| file.ends_with(&stem))
+            })
             .map(|(name, _)| name)
             .min();
 

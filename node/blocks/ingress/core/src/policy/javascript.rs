@@ -188,7 +188,8 @@ fn load_script(
         return None;
     };
 
-    parse_script(name, &String::from_utf8_lossy(&bytes), survey, compiler)
+    let text = compiler.resource_text(name, &bytes)?;
+    parse_script(name, &text, survey, compiler)
 }
 
 fn parse_script(

@@ -141,10 +141,9 @@ fn load_stylesheet(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> O
     };
 
     let path = format!("resources/xsl/{name}");
-    let sheet = match compiler.files.files.get(&path) {
-        Some(bytes) => {
-            XsltSheet::parse(&String::from_utf8_lossy(bytes)).map_err(|reason| reason.to_string())
-        }
+    let sheet = match compiler.files.files.get(&path).cloned() {
+        Some(bytes) => XsltSheet::parse(&compiler.resource_text(&path, &bytes)?)
+            .map_err(|reason| reason.to_string()),
         None => Err("the bundle has no such file".to_owned()),
     };
     sheet

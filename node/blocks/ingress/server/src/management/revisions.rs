@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use callboard_base::blocking::spawn_blocking;
 use callboard_http::body::Body;
-use callboard_ingress_core::bundle::{BundleFiles, BundleKind, XmlElement};
+use callboard_ingress_core::bundle::{BundleFiles, BundleKind, XmlElement, document_stem};
 use callboard_registry_core::Verb;
 use callboard_registry_core::bundles;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -126,7 +126,7 @@ impl ManagementApi<'_> {
         revision: &str,
         part: &str,
     ) -> ManagementResult {
-        let root = XmlElement::parse_bundle_file(&String::from_utf8_lossy(&call.body)).ok();
+        let root = XmlElement::parse_bundle_file(&call.body).ok();
         let declared_name = root.and_then(|root| root.attribute("name").map(str::to_owned));
         let part_name = call.parameter("name").map(str::to_owned).or(declared_name);
         let part_name =
@@ -168,10 +168,9 @@ impl ManagementApi<'_> {
         let BundleSource { files, .. } = self.load_revision(kind, name, revision).await?;
         let names = |directory: &str| -> Vec<String> {
             let documents = files.documents(directory).filter_map(|(path, text)| {
-                let root = XmlElement::parse_bundle_file(&String::from_utf8_lossy(text)).ok();
+                let root = XmlElement::parse_bundle_file(text).ok();
                 let declared_name = root.and_then(|root| root.attribute("name").map(str::to_owned));
-                declared_name
-                    .or_else(|| Some(path.rsplit('/').next()?.trim_end_matches(".xml").to_owned()))
+                declared_name.or_else(|| document_stem(path.rsplit('/').next()?).map(str::to_owned))
             });
             documents.collect()
         };
@@ -195,9 +194,9 @@ impl ManagementApi<'_> {
             }
             [directory @ ("policies" | "proxies" | "targets")] => Ok(json!(names(directory))),
             ["proxies", endpoint] => {
-                let mut roots = files.documents("proxies").filter_map(|(_, text)| {
-                    XmlElement::parse_bundle_file(&String::from_utf8_lossy(text)).ok()
-                });
+                let mut roots = files
+                    .documents("proxies")
+                    .filter_map(|(_, text)| XmlElement::parse_bundle_file(text).ok());
                 let endpoint_root = roots.find(|root| root.attribute("name") == Some(endpoint));
                 let endpoint_root = endpoint_root.ok_or_else(|| {
                     refuse(

@@ -260,7 +260,7 @@ pub fn parse_assignment(
             .cloned()
         {
             // The file is not a template: an OpenAPI file has paths such as `/pets/{id}`.
-            Some(file) => AssignedValue::Text(String::from_utf8_lossy(&file).into_owned()),
+            Some(file) => AssignedValue::Text(compiler.resource_text(url, &file)?),
             None => {
                 compiler.problems.error(format!(
                     "line {}: the bundle has no resource {url}",

@@ -122,7 +122,7 @@ impl OpenApiCheck {
             );
             return None;
         };
-        let (document, paths) = match read_document(&String::from_utf8_lossy(&file)) {
+        let (document, paths) = match read_document(&compiler.resource_text(resource, &file)?) {
             Ok(read) => read,
             Err(error) => {
                 compiler.problems.error_with_code(

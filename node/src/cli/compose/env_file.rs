@@ -1,0 +1,98 @@
+//! Reads the `.env` file of a Compose project, and the `env_file`s of its services.
+//!
+//! Source: the Compose Specification, "Env_file format".
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::LazyLock;
+
+use anyhow::{Context, anyhow};
+use callboard_util::text;
+use dotenv_ng::{EnvLoader, EnvSequence};
+use regex::bytes::Regex;
+
+use super::syntax::ComposeVariables;
+
+/// A line that sets nothing: a comment, which Compose allows in any encoding, or a name alone.
+static NO_VALUE: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r"(?mR-u)^(?:\xEF\xBB\xBF)?[ \t]*(?:#[^\r\n\x00]*|[\w.-]+[ \t]*)$")
+        .expect("a valid expression")
+});
+/// The start of `NAME: value`, which Compose allows beside `NAME=value`.
+static COLON_FORM: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r"(?m-u)^((?:\xEF\xBB\xBF)?[ \t]*(?:export[ \t]+)?[\w.-]+[ \t]*):")
+        .expect("a valid expression")
+});
+
+/// Returns the variables of a file, whose values may refer to the `known` ones. A missing file has
+/// none.
+pub fn read(path: &Path, known: &ComposeVariables) -> anyhow::Result<ComposeVariables> {
+    let variables = match std::fs::read(path) {
+        Ok(bytes) => parse(&bytes, known),
+        // Python's virtual environments are often called `.env`.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => {
+            Ok(ComposeVariables::new())
+        }
+        Err(error) => Err(error.into()),
+    };
+    variables.with_context(|| format!("read {}", path.display()))
+}
+
+fn parse(bytes: &[u8], known: &ComposeVariables) -> anyhow::Result<ComposeVariables> {
+    let bytes = NO_VALUE.replace_all(bytes, b"");
+    let bytes = COLON_FORM.replace_all(&bytes, b"${1}=");
+    let text = text::decode(&bytes)?;
+
+    let loader = EnvLoader::with_reader(text.as_bytes())
+        .sequence(EnvSequence::InputOnly)
+        .substitution(true)
+        .substitutions(known.clone());
+    match loader.load() {
+        Ok(variables) => Ok(variables.into_iter().collect()),
+        // The library's text quotes the line, which may have a secret.
+        Err(dotenv_ng::Error::Parse(error, _)) => {
+            Err(anyhow!("line {}: {}", error.line(), error.kind()))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The values are those of Docker Compose 5.5.
+    #[test]
+    fn a_file_has_the_values_that_compose_reads() {
+        let known = ComposeVariables::from([("SHELL_ID".to_owned(), "7".to_owned())]);
+        let files: [(&[u8], &str); 8] = [
+            (b"ID=first\nID=last", "last"),
+            (b"# Caf\xe9\r\nID=shop\r\n", "shop"),
+            (b"\xef\xbb\xbfID: shop # the app", "shop"),
+            (b"INHERITED\nexport ID = http://a:1", "http://a:1"),
+            (b"A=a\nID=\"${A}-$SHELL_ID #b\"", "a-7 #b"),
+            (b"ID='$SHELL_ID'", "$SHELL_ID"),
+            (b"ID=${UNSET:-it's me}", "it's me"),
+            (b"KEY=\"a\nID=inner\"\nID=outer", "outer"),
+        ];
+        for (file, id) in files {
+            assert_eq!(parse(file, &known).unwrap()["ID"], id);
+        }
+    }
+
+    #[test]
+    fn an_error_names_the_line_but_not_its_secret() {
+        let error = |file: &[u8]| {
+            parse(file, &ComposeVariables::new())
+                .unwrap_err()
+                .to_string()
+        };
+        assert!(error(b"# a\nNAME=Caf\xe9").starts_with("line 2 is not valid UTF-8"));
+
+        let unclosed = error(b"# a\nTOKEN=\"s3cret");
+        assert!(
+            unclosed.starts_with("line 2") && !unclosed.contains("s3cret"),
+            "{unclosed}"
+        );
+    }
+}
