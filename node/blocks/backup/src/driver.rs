@@ -30,7 +30,7 @@ use tokio::time::Instant;
 
 use crate::problems::BACKUP_NOT_DELETED;
 use crate::source::{BackupSource, ClusterCut, SourceError};
-use crate::{BackupStore, BackupSummary};
+use crate::{BackupId, BackupStore, BackupSummary};
 
 /// The pause between storing the changes of one cut and making the next cut.
 const CUT_INTERVAL: Duration = Duration::from_secs(2);
@@ -204,21 +204,32 @@ pub async fn remove_old_backups(
     loop {
         // A clock that jumps forward must not make the backups old.
         let now = clock::wall().min(clock::steady());
-        let result = store.remove_old(cluster, retention, now).await;
-        for id in result.iter().flatten() {
-            tracing::info!(%id, "an old backup is removed");
+        match store.find_old(cluster, retention, now).await {
+            Ok(old) => {
+                let failure = remove_all(store, &old).await.err();
+                problems.set(BACKUP_NOT_DELETED, failure.as_ref().map(removal_problem));
+            }
+            // The backup itself reports a store that fails as a whole.
+            Err(error) => tracing::warn!(%error, "old backups cannot be listed"),
         }
-
-        let problem = result.err().map(|error| {
-            Problem::new(
-                BACKUP_NOT_DELETED,
-                format!("old backups pile up: {error}"),
-                "allow the node to delete there, or raise --backup-keep above the time for which the bucket keeps them",
-            )
-        });
-        problems.set(BACKUP_NOT_DELETED, problem);
         tokio::time::sleep(interval).await;
     }
+}
+
+async fn remove_all(store: &BackupStore, backups: &[BackupId]) -> Result<(), crate::Error> {
+    for id in backups {
+        store.remove(id).await?;
+        tracing::info!(%id, "an old backup is removed");
+    }
+    Ok(())
+}
+
+fn removal_problem(error: &crate::Error) -> Problem {
+    Problem::new(
+        BACKUP_NOT_DELETED,
+        format!("old backups pile up: {error}"),
+        "allow the node to delete there, or raise --backup-keep above the bucket's own retention",
+    )
 }
 
 /// Alternates between making cuts and reading the rows of a base.

@@ -126,14 +126,14 @@ impl BackupStore {
         )))
     }
 
-    /// Removes the continuous backups of the cluster that no moment within `retention` before `now`
-    /// needs, and returns their ids. The newest complete backup always stays, and so do one-off
-    /// backups and those of other clusters.
+    /// Finds the continuous backups of the cluster that no moment within `retention` before `now`
+    /// needs. The newest complete backup always stays, and so do one-off backups and those of other
+    /// clusters.
     ///
     /// # Errors
     ///
-    /// The directory or bucket fails. A later call continues the removal.
-    pub async fn remove_old(
+    /// The directory or bucket fails.
+    pub async fn find_old(
         &self,
         cluster: &str,
         retention: Duration,
@@ -156,11 +156,7 @@ impl BackupStore {
             }
         }
 
-        let obsolete = catalog::obsolete(&backups, needed, now);
-        for id in &obsolete {
-            self.remove(id).await?;
-        }
-        Ok(obsolete)
+        Ok(catalog::obsolete(&backups, needed, now))
     }
 
     /// Lists the ids of the cluster's continuous backups.

@@ -321,14 +321,15 @@ async fn retention_removes_only_the_old_continuous_backups_of_its_cluster() {
     );
     assert_eq!(
         store
-            .remove_old("1", Duration::from_secs(90), second(100))
+            .find_old("1", Duration::from_secs(90), second(100))
             .await,
         Ok(Vec::new())
     );
     assert_eq!(
-        store.remove_old("1", Duration::ZERO, second(100)).await,
+        store.find_old("1", Duration::ZERO, second(100)).await,
         Ok(vec![old.id().clone()])
     );
+    store.remove(old.id()).await.unwrap();
     assert_eq!(
         (old.check().await.is_ok(), newest.check().await),
         (false, Ok(()))
