@@ -214,6 +214,7 @@ impl<'a> ComposeService<'a> {
             variables.extend(env_file::read(
                 &project.directory.join(path),
                 &known.collect(),
+                &ComposeVariables::new(),
             )?);
         }
 
@@ -328,7 +329,7 @@ fn process_variables(env: &ProcessEnv) -> ComposeVariables {
 
 /// Adds those variables of the directory's `.env` file that are not set yet.
 fn with_env_file(set: ComposeVariables, directory: &Path) -> anyhow::Result<ComposeVariables> {
-    let mut variables = env_file::read(&directory.join(".env"), &set)?;
+    let mut variables = env_file::read(&directory.join(".env"), &set, &set)?;
     variables.extend(set);
     Ok(variables)
 }
