@@ -62,7 +62,7 @@ pub fn ingress_texts(data: &[u8]) {
     let id = CacheEntryId::new("", "", &text);
     assert!(id != id.scope() && id.prefixes().last() == Some(id.0.as_str()));
     let _ = CacheRow::decode(data).map(|row| row.value.decode());
-    let _ = XmlElement::parse_bundle_file(&text);
+    let _ = XmlElement::parse_bundle_file(data);
     let _ = xml::parse(&text, &Default::default());
     let check = "<XMLThreatProtection name='X'><ValueLimits><Text>9</Text></ValueLimits></XMLThreatProtection>";
     let proxy = TestBundle::new(&[check]).compile();

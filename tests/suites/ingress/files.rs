@@ -51,6 +51,27 @@ async fn a_policy_is_read_in_its_declared_encoding_or_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_in_a_wrong_encoding_leaves_its_path_to_no_other_route() {
+    let directory = tempfile::tempdir().unwrap();
+    let proxies = directory.path().join("cafe/apiproxy/proxies");
+    fs::create_dir_all(&proxies).unwrap();
+    fs::write(
+        proxies.join("default.xml"),
+        [ENDPOINT.as_bytes(), b"<!-- Caf\xe9 -->"].concat(),
+    )
+    .unwrap();
+    let app = App::plain().await;
+    app.respond_with("/", 200, "open");
+
+    let flag = format!("--proxies-path={}", directory.path().display());
+    let routes = json!({"routes": {"/": "app:edge"}});
+    let ingress = IngressNode::start(&routes, |setup| setup.app(&app).arg(flag)).await;
+
+    ingress.get("/tea").send().await.expect(200);
+    ingress.get("/cafe").send().await.expect(503);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_environment_file_that_is_empty_for_a_moment_keeps_its_routes() {
     let app = App::plain().await;
     app.respond_with("/", 200, "open");
@@ -64,13 +85,18 @@ async fn an_environment_file_that_is_empty_for_a_moment_keeps_its_routes() {
     };
     until_status(200).await;
 
-    fs::write(ingress.environment_file(), "").unwrap();
+    let file = ingress.environment_file();
+    fs::write(&file, "").unwrap();
     let problem = eventually(TIMEOUT, "the problem", async || {
         ingress.node.find_problem("ingress-degraded").await
     });
     assert!(problem.await.to_string().contains("the file is empty"));
     ingress.get("/shop/a").send().await.expect(200);
 
-    ingress.set_environment(&json!({}));
+    let upload = ["proxies", "environment", file.to_str().unwrap()];
+    assert!(!ingress.node.run_command(&upload).status.success());
+
+    // `{}` as PowerShell saves it.
+    fs::write(file, b"\xff\xfe{\0}\0\r\0\n\0").unwrap();
     until_status(404).await;
 }

@@ -63,9 +63,7 @@ pub async fn run(
             bail!("only one of --data and --data-file makes sense in one invocation")
         }
         (Some(text), None) => text.into_bytes(),
-        (None, Some(file)) => {
-            std::fs::read(&file).with_context(|| format!("--data-file {file}"))?
-        }
+        (None, Some(file)) => crate::publish::read_data_file(&file)?,
         (None, None) => Vec::new(),
     };
 

@@ -20,7 +20,7 @@ use callboard_ingress_core::flow::{CompiledProxy, compile};
 use callboard_ingress_core::routing::ProxyTable;
 use callboard_ingress_server::deployments::{shared_flows, stub_caller};
 use callboard_ingress_server::sources::{
-    BundleSource, find_bundles, read_bundle, read_environment,
+    BLANK_FILE, BundleSource, find_bundles, read_bundle, read_environment,
 };
 use callboard_util::human;
 use clap::{Args, Subcommand};
@@ -146,6 +146,7 @@ pub async fn run(
             // this machine. `{file: PATH}` and `{env: NAME}` stay as they are: each ingress reads
             // them itself.
             let environment = read_environment(Some(&file))?;
+            anyhow::ensure!(!environment.is_blank, "{}: {BLANK_FILE}", file.display());
             let text = serde_json::to_vec_pretty(&environment.settings)?;
             context
                 .with_node(node)

@@ -51,7 +51,7 @@ pub async fn run(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let body = match &args.data_file {
-        Some(file) => std::fs::read(file).with_context(|| format!("--data-file {file}"))?,
+        Some(file) => read_data_file(file)?,
         None => args.data.unwrap_or_default().into_bytes(),
     };
     let query = metadata_query(args.metadata.as_deref().unwrap_or("{}"))?;
@@ -95,6 +95,17 @@ pub async fn run(
         ProgramName::Callboard | ProgramName::Daprd => {}
     }
     Ok(0)
+}
+
+/// Reads `--data-file`. JSON becomes plain UTF-8, as its readers expect. Other bytes stay as they are.
+pub(crate) fn read_data_file(file: &str) -> anyhow::Result<Vec<u8>> {
+    let bytes = std::fs::read(file).with_context(|| format!("--data-file {file}"))?;
+    Ok(match callboard_util::text::decode(&bytes) {
+        Ok(text) if serde_json::from_str::<serde::de::IgnoredAny>(&text).is_ok() => {
+            text.as_bytes().to_vec()
+        }
+        Ok(_) | Err(_) => bytes,
+    })
 }
 
 /// Returns the content type for `body`. Data with the main fields of a CloudEvent is sent as one.

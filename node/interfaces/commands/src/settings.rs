@@ -348,10 +348,13 @@ async fn set_item(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     if value == "-" {
-        value.clear();
+        let mut bytes = Vec::new();
         std::io::stdin()
-            .read_to_string(&mut value)
+            .read_to_end(&mut bytes)
             .context("read standard input")?;
+        value = callboard_util::text::decode(&bytes)
+            .context("standard input")?
+            .into_owned();
     }
 
     let store = location.store.clone();

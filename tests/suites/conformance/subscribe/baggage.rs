@@ -80,7 +80,9 @@ async fn malformed_baggage_in_an_event_becomes_no_header() {
     let app = subscribing_app(json!([entry(DURABLE, "t", "/in/t")])).await;
     let node = with_components().app(&app).ready().await;
 
-    let path = format!("/v1.0/publish/{DURABLE}/t?metadata.cloudevent.baggage=nonsense");
+    let path = format!(
+        "/v1.0/publish/{DURABLE}/t?metadata.cloudevent.baggage=nonsense&metadata.baggage=nonsense"
+    );
     node.post(&path).json(&1).send().await.expect(204);
 
     let (header, event) = delivery(&app, "/in/t").await;

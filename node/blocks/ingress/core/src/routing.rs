@@ -132,9 +132,13 @@ impl ProxyTable {
     /// Keeps requests for a proxy with errors away from endpoints with shorter base paths. The
     /// proxy may have guarded a part of what those publish.
     pub fn close_base_paths(&mut self, files: &BundleFiles) {
-        let endpoints = files
-            .documents("proxies")
-            .filter_map(|(_, text)| XmlElement::parse_bundle_file(text).ok());
+        let endpoints = files.documents("proxies").filter_map(|(_, content)| {
+            // The error may be a wrong encoding. That text is only searched, and never served.
+            let despite_encoding = |_| XmlElement::parse(&String::from_utf8_lossy(content));
+            XmlElement::parse_bundle_file(content)
+                .or_else(despite_encoding)
+                .ok()
+        });
         let base_path = |endpoint: XmlElement| {
             BasePath::parse(
                 endpoint

@@ -23,6 +23,9 @@ use super::error::SourceProblem;
 /// The environment of deployments if the node's environment file names no other one.
 pub const DEFAULT_ENVIRONMENT: &str = "default";
 
+/// Why a blank file replaces no environment: most often it is an accident.
+pub const BLANK_FILE: &str = "the file is empty; to remove all its content, write {}";
+
 /// An environment in which all certificates and keys are PEM texts or named secrets, not paths.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct LoadedEnvironment {
@@ -32,7 +35,7 @@ pub struct LoadedEnvironment {
     /// The named secrets that this node failed to read, each with the reason.
     pub missing_secrets: Vec<SourceProblem>,
     /// Whether the file has no content, not even a comment.
-    is_blank: bool,
+    pub is_blank: bool,
     /// How many of the target servers come from the organization. They follow those of the file.
     managed_servers: usize,
 }

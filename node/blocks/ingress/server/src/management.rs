@@ -394,6 +394,9 @@ impl ManagementApi<'_> {
         let (source, directory) = ("", None);
         let environment =
             LoadedEnvironment::parse(&yaml, source, directory).map_err(bad_request)?;
+        if environment.is_blank {
+            return Err(bad_request(crate::environment::BLANK_FILE.to_owned()));
+        }
         HostCertificates::new(&environment.settings.certificates)
             .map_err(|error| bad_request(error.to_string()))?;
         for (path, route) in &environment.settings.routes {

@@ -11,6 +11,7 @@ use callboard_config::IngressConfig;
 use callboard_ingress_core::bundle::{BundleError, BundleFiles, BundleKind, XmlElement};
 
 pub use super::bundle::BundleSource;
+pub use super::environment::BLANK_FILE;
 use super::environment::LoadedEnvironment;
 use super::error::SourceProblem;
 use super::secrets::NodeSecrets;
@@ -57,10 +58,9 @@ pub(crate) fn read_local(
                 .map_err(|error| SourceProblem::new(source, error))
         }
         (path, _) => match read_environment(path.as_deref()) {
-            Ok(file) if file.is_emptied_since(&last.environment) => Err(SourceProblem::new(
-                &file.source,
-                "the file is empty; to remove all its content, write {}",
-            )),
+            Ok(file) if file.is_emptied_since(&last.environment) => {
+                Err(SourceProblem::new(&file.source, BLANK_FILE))
+            }
             result => result.map_err(SourceProblem::from),
         },
     };

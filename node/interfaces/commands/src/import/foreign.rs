@@ -406,7 +406,11 @@ fn read_lines(
     let mut line = Vec::new();
     while next_line(&mut reader, &mut line)? {
         hasher.update(&line);
-        add(&line)?;
+        ensure!(
+            !line.contains(&0),
+            "the file is no text in UTF-8; if it is UTF-16, save it as UTF-8"
+        );
+        add(line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line))?;
     }
     Ok(format!("sha256:{}", hex::encode(hasher.finish())))
 }

@@ -554,6 +554,8 @@ impl EventCall<'_> {
             }
         }
 
+        // `trace` has it, unless it is malformed.
+        headers.remove(BAGGAGE);
         headers.extend(trace);
         headers
     }

@@ -230,6 +230,8 @@ async fn only_a_worker_that_asks_for_pings_gets_them() {
     let workers = node();
     let mut plain = connect(&workers, WorkerCapability::StatefulHistory);
     let mut pinged = connect(&workers, WorkerCapability::HealthPing);
+    assert!(!fails_after(&workers, 29));
+    assert_eq!(pinged.next().now_or_never(), None);
     assert!(!fails_after(&workers, 30));
     assert_eq!(plain.next().now_or_never(), None);
     assert_eq!(
