@@ -42,7 +42,6 @@ mod report;
 mod reset;
 mod resolve;
 pub(crate) mod run_file;
-mod secret_flags;
 mod startup;
 mod testing;
 mod threads;

@@ -25,14 +25,14 @@ const OWN_STORE_FLAGS: [&str; 4] = ["join", "bootstrap-expect", "advertise", "st
 
 /// Reads and validates the app id. `command` is the app's command line, if the node starts the app.
 pub fn read(reader: &mut FlagReader<'_>, command: Option<&AppCommand>) -> String {
-    let id = match (reader.flags.text("app-id"), reader.program) {
+    let id = match (&reader.flags.app.app_id, reader.program) {
         (Some(id), _) => id.to_owned(),
         (None, ProgramName::Callboard | ProgramName::Dapr) => default_app_id(reader, command),
         (None, ProgramName::Daprd) => String::new(),
     };
 
-    if reader.flags.is_blank("app-id") {
-        reader.reject_blank("app-id");
+    if reader.given.is_blank("app-id") {
+        reader.reject_blank(&["app-id"]);
     } else if id.is_empty() {
         reader.errors.add(
             "--app-id",
@@ -55,9 +55,11 @@ pub fn read(reader: &mut FlagReader<'_>, command: Option<&AppCommand>) -> String
 fn default_app_id(reader: &mut FlagReader<'_>, command: Option<&AppCommand>) -> String {
     let port = reader
         .flags
-        .text("app-port")
-        .filter(|port| port.parse::<u16>().is_ok_and(|port| port > 0));
-    let (words, source): (Vec<&OsStr>, _) = match (command, port) {
+        .app
+        .app_port
+        .filter(|port| *port > 0)
+        .map(|port| port.to_string());
+    let (words, source): (Vec<&OsStr>, _) = match (command, &port) {
         (Some(AppCommand { program, args, .. }), _) => (
             std::iter::once(program)
                 .chain(args)
@@ -79,9 +81,9 @@ fn default_app_id(reader: &mut FlagReader<'_>, command: Option<&AppCommand>) -> 
 /// Returns the default name of the node, and so of its data directory.
 pub fn default_node_name(reader: &FlagReader<'_>, app_id: &str) -> String {
     // A node must find its own store again, also from another directory and with another command.
-    let may_have_store = OWN_STORE_FLAGS.iter().any(|flag| reader.flags.has(flag))
+    let may_have_store = OWN_STORE_FLAGS.iter().any(|flag| reader.given.has(flag))
         || reader.env.get("DAPR_HOST_IP").is_some();
-    if may_have_store && reader.flags.text("app-id").is_none() {
+    if may_have_store && reader.flags.app.app_id.is_none() {
         WITHOUT_APP.to_owned()
     } else {
         path_safe(app_id)

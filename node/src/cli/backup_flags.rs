@@ -17,17 +17,12 @@ const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 ///
 /// A wrong URL or key is an error, so this reads the key's file.
 pub fn read(reader: &mut FlagReader<'_>) -> Option<BackupConfig> {
-    // A blank value is refused: most often a script has failed to fill a variable, and the user
-    // would get no backups, or unencrypted ones.
-    for flag in ["backup-to", "backup-key-file"] {
-        if reader.flags.is_blank(flag) {
-            reader.reject_blank(flag);
-        }
-    }
+    reader.reject_blank(&["backup-to", "backup-key-file"]);
 
-    let Some(url) = reader.flags.text("backup-to").map(str::to_owned) else {
+    let flags = &reader.flags.storage;
+    let Some(url) = flags.backup_to.clone() else {
         for flag in ["backup-every", "backup-keep"] {
-            if reader.flags.has(flag) {
+            if reader.given.has(flag) {
                 reader.reject(flag, "it has no effect without --backup-to");
             }
         }
@@ -53,14 +48,14 @@ pub fn read(reader: &mut FlagReader<'_>) -> Option<BackupConfig> {
             .and_then(|location| location.directory().map(PathBuf::from)),
         variables: variables.map(str::to_owned).collect(),
         url,
-        interval: read_period(reader, "backup-every", DAY),
-        retention: read_period(reader, "backup-keep", WEEK),
-        key_file: reader.flags.text("backup-key-file").map(PathBuf::from),
+        interval: flags.backup_every.unwrap_or(DAY),
+        retention: flags.backup_keep.unwrap_or(WEEK),
+        key_file: flags.backup_key_file.clone(),
         key: reader.env.get(KEY_VARIABLE).map(str::to_owned),
     };
 
     let has_key = config.key_file.is_some() || config.key.is_some();
-    if !has_key && !reader.switch("backup-without-secrets", false) {
+    if !has_key && !flags.backup_without_secrets {
         let problem = format!(
             "give --backup-key-file, with a key from `openssl rand -base64 32`. Or give \
              --backup-without-secrets, to leave out {SECRETS}"
@@ -79,29 +74,18 @@ pub fn read(reader: &mut FlagReader<'_>) -> Option<BackupConfig> {
 pub fn reject_for_enrolled(reader: &mut FlagReader<'_>) {
     const PROBLEM: &str = "an enrolled gateway makes no backups: give this to the storage nodes";
 
-    // The messages leave out the values, because the URL may contain a secret.
-    for flag in [
-        "backup-to",
-        "backup-every",
-        "backup-keep",
-        "backup-key-file",
-    ] {
-        if reader.flags.has(flag) {
-            reader.errors.add(format!("--{flag}"), PROBLEM);
-        }
-    }
+    reader.reject_given(
+        &[
+            "backup-to",
+            "backup-every",
+            "backup-keep",
+            "backup-key-file",
+        ],
+        PROBLEM,
+    );
     if reader.env.get(KEY_VARIABLE).is_some() {
         reader.errors.add(KEY_VARIABLE, PROBLEM);
     }
-}
-
-/// Reads a duration of at least one second.
-fn read_period(reader: &mut FlagReader<'_>, flag: &str, default: Duration) -> Duration {
-    let period = reader.duration(flag, default);
-    if period < Duration::from_secs(1) {
-        reader.reject(flag, "too short: give at least 1s");
-    }
-    period
 }
 
 #[cfg(test)]
@@ -120,12 +104,11 @@ mod tests {
         flags
             .iter()
             .for_each(|(name, value)| given.set(name, *value));
-        let mut reader = FlagReader::new(&given, &env, ProgramName::Callboard);
-        let config = read(&mut reader);
-        if reader.errors.is_empty() {
+        let (config, errors) = FlagReader::apply(&given, &env, ProgramName::Callboard, read);
+        if errors.is_empty() {
             Ok(config)
         } else {
-            Err(reader.errors.to_string())
+            Err(errors.to_string())
         }
     }
 
@@ -160,23 +143,23 @@ mod tests {
     fn an_enrolled_gateway_takes_no_setting_of_backups() {
         let errors = |flags: &FlagValues, variable| {
             let env = ProcessEnv::from([(variable, "s3cret")]);
-            let mut reader = FlagReader::new(flags, &env, ProgramName::Callboard);
-            reject_for_enrolled(&mut reader);
-            (!reader.errors.is_empty()).then(|| reader.errors.to_string())
+            let ((), errors) =
+                FlagReader::apply(flags, &env, ProgramName::Callboard, reject_for_enrolled);
+            (!errors.is_empty()).then(|| errors.to_string())
         };
         assert_eq!(errors(&FlagValues::default(), "NAMESPACE"), None);
         assert!(errors(&FlagValues::default(), KEY_VARIABLE).is_some());
 
-        for flag in [
-            "backup-to",
-            "backup-every",
-            "backup-keep",
-            "backup-key-file",
+        for (flag, value) in [
+            ("backup-to", "s3cret"),
+            ("backup-every", "7h"),
+            ("backup-keep", "7h"),
+            ("backup-key-file", "s3cret"),
         ] {
             let mut flags = FlagValues::default();
-            flags.set(flag, "s3cret");
+            flags.set(flag, value);
             let text = errors(&flags, "NAMESPACE").unwrap();
-            assert!(text.contains(flag) && !text.contains("s3cret"), "{text}");
+            assert!(text.contains(flag) && !text.contains(value), "{text}");
         }
     }
 }

@@ -2,7 +2,6 @@
 //! a storage node accepts. Error messages never contain a token.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use callboard_app::caller::INGRESS_APP;
 use callboard_config::{Config, EnrolmentConfig, IssuerConfig, NodeRole, ProofSource};
@@ -10,10 +9,7 @@ use callboard_network::mtls::token;
 use callboard_types::GatewayRole;
 
 use super::flag_reader::FlagReader;
-
-/// The range of `--gateway-certificate-lifetime`.
-const MIN_LIFETIME: Duration = Duration::from_secs(10);
-const MAX_LIFETIME: Duration = Duration::from_hours(30 * 24);
+use super::flags::NodeFlags;
 
 /// The flags that only a full member can use.
 const MEMBER_FLAGS: [&str; 7] = [
@@ -27,29 +23,25 @@ const MEMBER_FLAGS: [&str; 7] = [
 ];
 
 /// Whether the flags make this node an enrolled gateway.
-pub fn enrols(reader: &FlagReader<'_>) -> bool {
-    ["enrolment-token", "service-account-token"]
-        .iter()
-        .any(|flag| reader.flags.text(flag).is_some())
+pub fn enrols(flags: &NodeFlags) -> bool {
+    flags.cluster.enrolment_token.is_some() || flags.cluster.service_account_token.is_some()
 }
 
 /// Reads how this node enrols. Returns `None` for a full member.
 pub fn applicant(reader: &mut FlagReader<'_>) -> Option<EnrolmentConfig> {
-    let flags = reader.flags;
-    let pod_token = flags.text("service-account-token");
-    for flag in ["enrolment-token", "service-account-token"] {
-        // A blank value is refused, because the node would silently run without mTLS.
-        if !enrols(reader) && flags.is_blank(flag) {
-            reader.reject_blank(flag);
-        }
+    let flags = &reader.flags.cluster;
+    let pod_token = flags.service_account_token.clone();
+    if !enrols(reader.flags) {
+        // The node would silently run without mTLS.
+        reader.reject_blank(&["enrolment-token", "service-account-token"]);
     }
     for flag in ["cluster-authority", "enrol-as"] {
-        if pod_token.is_none() && flags.text(flag).is_some() {
+        if pod_token.is_none() && reader.given.text(flag).is_some() {
             reader.reject(flag, "has an effect only with --service-account-token");
         }
     }
 
-    match (flags.text("enrolment-token"), pod_token) {
+    match (&flags.enrolment_token, pod_token) {
         (None, None) => None,
         (Some(text), None) => {
             let enrolment = token::decode_enrolment(text);
@@ -60,7 +52,7 @@ pub fn applicant(reader: &mut FlagReader<'_>) -> Option<EnrolmentConfig> {
             }
             enrolment
         }
-        (None, Some(file)) => pod_applicant(reader, PathBuf::from(file)),
+        (None, Some(file)) => pod_applicant(reader, file),
         (Some(_), Some(_)) => {
             let problem = "excludes --service-account-token: leave out one of the two";
             reader.errors.add("--enrolment-token", problem);
@@ -70,17 +62,10 @@ pub fn applicant(reader: &mut FlagReader<'_>) -> Option<EnrolmentConfig> {
 }
 
 fn pod_applicant(reader: &mut FlagReader<'_>, file: PathBuf) -> Option<EnrolmentConfig> {
-    let role = reader
-        .flags
-        .text("enrol-as")
-        .map_or(Ok(GatewayRole::Sidecar), str::parse);
-    if let Err(error) = role {
-        reader.reject("enrol-as", &error.to_string());
-    }
-
-    let authority = reader
-        .flags
-        .text("cluster-authority")
+    let flags = &reader.flags.cluster;
+    let authority = flags
+        .cluster_authority
+        .as_deref()
         .and_then(token::decode_authority);
     if authority.is_none() {
         let problem = "--service-account-token needs the key of the cluster, which begins with \
@@ -89,7 +74,7 @@ fn pod_applicant(reader: &mut FlagReader<'_>, file: PathBuf) -> Option<Enrolment
     }
 
     Some(EnrolmentConfig {
-        role: role.ok()?,
+        role: flags.enrol_as.unwrap_or(GatewayRole::Sidecar),
         authority: authority?.0,
         proof: ProofSource::ServiceAccountFile(file),
     })
@@ -97,14 +82,9 @@ fn pod_applicant(reader: &mut FlagReader<'_>, file: PathBuf) -> Option<Enrolment
 
 /// Reads how this node enrols gateways.
 pub fn issuer(reader: &mut FlagReader<'_>) -> IssuerConfig {
-    let defaults = IssuerConfig::default();
-    let lifetime = reader.duration("gateway-certificate-lifetime", defaults.lifetime);
-    if !(MIN_LIFETIME..=MAX_LIFETIME).contains(&lifetime) {
-        reader.reject("gateway-certificate-lifetime", "write 10s to 720h");
-    }
-
-    let enrols_pods = reader.switch("enrol-pods", false);
-    let ingress_account = reader.flags.text("enrol-ingress-account");
+    let flags = &reader.flags.cluster;
+    let enrols_pods = flags.enrol_pods;
+    let ingress_account = flags.enrol_ingress_account.as_deref();
     match ingress_account.map(|account| account.split_once('/')) {
         Some(None | Some(("", _) | (_, ""))) => {
             reader.reject("enrol-ingress-account", "write NAMESPACE/NAME");
@@ -114,8 +94,8 @@ pub fn issuer(reader: &mut FlagReader<'_>) -> IssuerConfig {
     }
 
     // Neither has a default: clusters with one audience could replay each other's tokens.
-    let pod_audience = reader.flags.text("enrol-audience").unwrap_or_default();
-    let pod_namespaces = reader.flags.list("enrol-namespaces");
+    let pod_audience = flags.enrol_audience.as_deref().unwrap_or_default();
+    let pod_namespaces = flags.enrol_namespaces.clone();
     for (flag, is_given) in [
         ("--enrol-audience", !pod_audience.is_empty()),
         ("--enrol-namespaces", !pod_namespaces.is_empty()),
@@ -131,7 +111,9 @@ pub fn issuer(reader: &mut FlagReader<'_>) -> IssuerConfig {
         pod_audience: pod_audience.to_owned(),
         pod_namespaces,
         ingress_account: ingress_account.map(str::to_owned),
-        lifetime,
+        lifetime: flags
+            .gateway_certificate_lifetime
+            .unwrap_or(IssuerConfig::default().lifetime),
     }
 }
 
@@ -153,7 +135,7 @@ pub fn check(reader: &mut FlagReader<'_>, config: &Config) {
     }
 
     for flag in MEMBER_FLAGS {
-        if reader.flags.text(flag).is_some() {
+        if reader.given.text(flag).is_some() {
             let problem = "an enrolled gateway has none of the cluster's keys: leave it out";
             reader.errors.add(format!("--{flag}"), problem);
         }

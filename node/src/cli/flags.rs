@@ -1,167 +1,121 @@
-//! The table of all flags of a node. The parser, the help text and the error messages use it.
+//! Reads the flags of a node, which `table` defines, in two steps.
 //!
-//! Values are still text here. Clap stops at the first wrong value, but the user should see all
-//! errors at once. So `resolve` parses the values and reports all errors together. Flags that
-//! `daprd` also has have the same names. The table also has flags of `daprd` and `dapr` that mean
-//! nothing here, so that existing command lines work. Each of them that is used is logged once.
+//! The command line and the environment first give texts ([`FlagValues`]), which commands can change
+//! and pass on to nodes. These are then parsed one by one into [`NodeFlags`]: clap would stop at the
+//! first wrong value, but the user should see all errors at once.
 
 mod table;
+pub mod values;
 
+use std::any::TypeId;
 use std::collections::BTreeMap;
+use std::error::Error as _;
+use std::sync::LazyLock;
 
+use callboard_util::human::escape_unprintable;
 use clap::builder::Styles;
-use clap::{Arg, ArgAction, ArgMatches, Command};
-pub use table::FLAGS;
+use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
+pub use table::NodeFlags;
 
-/// How a flag takes its value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FlagKind {
-    /// `--flag value` or `--flag=value`; the last one wins.
-    Value,
-    /// Can be repeated, and one use can have several values with commas.
-    Values,
-    /// A list like [`FlagKind::Values`], with the value that `--flag` alone stands for.
-    ValuesOr(&'static str),
-    /// `--flag`, or `--flag=false`.
-    Switch,
+use super::usage_errors::UsageErrors;
+
+/// The sections of the help text.
+pub mod group {
+    pub const START: &str = "Start";
+    pub const APP: &str = "The app";
+    pub const API: &str = "Dapr APIs";
+    pub const CLUSTER: &str = "Cluster";
+    pub const STORAGE: &str = "Data";
+    pub const REGISTRY: &str = "Service registry";
+    pub const INGRESS: &str = "HTTP ingress";
+    pub const LIMITS: &str = "Limits and shutdown";
+    pub const LOGS: &str = "Logs";
+    /// These flags work, but the help does not show them.
+    pub const HIDDEN: &str = "Hidden";
+    /// These are accepted without effect.
+    pub const IGNORED: &str = "Ignored";
 }
 
-/// The section of a flag in the help text.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FlagGroup {
-    Start,
-    App,
-    Api,
-    Cluster,
-    Storage,
-    Registry,
-    Ingress,
-    Limits,
-    Logs,
-    /// Works, but is not in the help text.
-    Hidden,
-    /// Accepted without effect.
-    Ignored,
-}
+/// All flags, in the order of the help text.
+pub static FLAGS: LazyLock<Vec<FlagSpec>> = LazyLock::new(|| {
+    static TABLE: LazyLock<Command> = LazyLock::new(|| NodeFlags::command().args(table::ignored()));
+    TABLE.get_arguments().map(FlagSpec::new).collect()
+});
 
-impl FlagGroup {
-    const fn heading(self) -> Option<&'static str> {
-        match self {
-            Self::Start => Some("Start"),
-            Self::App => Some("The app"),
-            Self::Api => Some("Dapr APIs"),
-            Self::Cluster => Some("Cluster"),
-            Self::Storage => Some("Data"),
-            Self::Registry => Some("Service registry"),
-            Self::Ingress => Some("HTTP ingress"),
-            Self::Limits => Some("Limits and shutdown"),
-            Self::Logs => Some("Logs"),
-            Self::Hidden | Self::Ignored => None,
-        }
-    }
-}
-
-/// The definition of one flag.
-#[derive(Debug)]
+/// One flag of the table.
 pub struct FlagSpec {
     pub name: &'static str,
-    pub short: Option<char>,
-    pub aliases: &'static [&'static str],
-    pub kind: FlagKind,
-    pub group: FlagGroup,
-    /// Name of the value in the help text.
-    value_name: &'static str,
-    pub help: &'static str,
-    /// Environment variable that is used if the flag is absent.
+    /// One of [`group`].
+    pub group: &'static str,
+    /// The environment variable that is used if the flag is absent.
     pub env: Option<&'static str>,
+    arg: &'static Arg,
 }
 
 impl FlagSpec {
-    const fn new(
-        name: &'static str,
-        kind: FlagKind,
-        group: FlagGroup,
-        value_name: &'static str,
-        help: &'static str,
-    ) -> Self {
+    fn new(arg: &'static Arg) -> Self {
         Self {
-            name,
-            short: None,
-            aliases: &[],
-            kind,
-            group,
-            value_name,
-            help,
-            env: None,
+            name: arg.get_long().unwrap_or_default(),
+            group: arg.get_help_heading().unwrap_or_default(),
+            env: arg.get_env().and_then(|variable| variable.to_str()),
+            arg,
         }
     }
 
-    const fn short(mut self, short: char) -> Self {
-        self.short = Some(short);
-        self
+    /// Whether it is written as `--flag`, or `--flag=false`.
+    fn is_switch(&self) -> bool {
+        self.arg.get_value_parser().type_id() == TypeId::of::<bool>()
     }
 
-    const fn alias(mut self, aliases: &'static [&'static str]) -> Self {
-        self.aliases = aliases;
-        self
+    fn value_name(&self) -> &str {
+        let names = self.arg.get_value_names().unwrap_or_default();
+        names.first().map_or("", |name| name.as_str())
     }
 
-    const fn env(mut self, name: &'static str) -> Self {
-        self.env = Some(name);
-        self
-    }
-
-    /// A flag without effect, for command lines that were written for `daprd` or `dapr`.
-    const fn ignored(name: &'static str, kind: FlagKind) -> Self {
-        Self::new(name, kind, FlagGroup::Ignored, "VALUE", "")
-    }
-
-    fn to_arg(&'static self) -> Arg {
-        // Not `Arg::env`: clap would read the variable itself, and print its value, which may be a
-        // secret.
-        let help = match self.env {
-            Some(variable) => format!("{} [env: {variable}]", self.help),
-            None => self.help.to_owned(),
-        };
-
-        let mut arg = Arg::new(self.name)
-            .long(self.name)
-            .help(help)
-            .hide_short_help(true);
-        for alias in self.aliases {
-            arg = arg.alias(*alias);
+    /// Returns the argument that takes any text, any number of times.
+    fn text_arg(&self) -> Arg {
+        // clap would read the variable itself, and print its value, which may be a secret.
+        let mut arg = self.arg.clone().env(None);
+        if let Some(variable) = self.env {
+            arg = arg.help(format!("{} [env: {variable}]", self.help()));
         }
-        if let Some(short) = self.short {
-            arg = arg.short(short);
-        }
-        arg = match self.group.heading() {
-            Some(heading) => arg.help_heading(heading),
-            None => arg.hide(true),
-        };
 
-        match self.kind {
-            FlagKind::Value => arg
-                .value_name(self.value_name)
-                .action(ArgAction::Append)
-                .allow_negative_numbers(true),
-            FlagKind::Values => arg.value_name(self.value_name).action(ArgAction::Append),
-            FlagKind::ValuesOr(implicit_value) => arg
-                .value_name(self.value_name)
-                .action(ArgAction::Append)
-                .num_args(0..=1)
-                .default_missing_value(implicit_value),
-            FlagKind::Switch => arg
-                .action(ArgAction::Append)
-                .value_name("true|false")
-                .num_args(0..=1)
-                .require_equals(true)
-                .default_missing_value("true")
-                .hide_possible_values(true),
+        arg = arg
+            .id(self.name)
+            .action(ArgAction::Append)
+            .value_parser(clap::value_parser!(String))
+            .hide_short_help(true)
+            .hide([group::HIDDEN, group::IGNORED].contains(&self.group));
+        if !self.is_switch() {
+            return arg.allow_negative_numbers(true);
         }
+        arg.value_name("true|false")
+            .num_args(0..=1)
+            .require_equals(true)
+            .default_missing_value("true")
+    }
+
+    /// Returns the argument that parses a value for its field of [`NodeFlags`].
+    fn typed_arg(&self) -> Arg {
+        let mut arg = self.arg.clone().env(None);
+        if matches!(arg.get_action(), ArgAction::SetTrue) {
+            arg = arg.action(ArgAction::Set).default_value("false");
+        }
+        if self.is_switch() {
+            arg = arg.value_parser(values::switch);
+        }
+        arg
+    }
+
+    fn help(&self) -> String {
+        self.arg
+            .get_help()
+            .map(ToString::to_string)
+            .unwrap_or_default()
     }
 }
 
-/// The values of a command line, by flag name. It contains only flags from the table.
+/// The texts of a command line, by the name of their flag.
 #[derive(Debug, Clone, Default)]
 pub struct FlagValues {
     values: BTreeMap<&'static str, Vec<String>>,
@@ -170,6 +124,41 @@ pub struct FlagValues {
 }
 
 impl FlagValues {
+    /// Parses the texts. Returns the valid values, and an error for each other one.
+    pub fn parse(&self) -> (NodeFlags, UsageErrors) {
+        let grammar = || Command::new("run").no_binary_name(true);
+        let mut valid = Vec::new();
+        let mut errors = UsageErrors::default();
+        for flag in FLAGS.iter().filter(|flag| self.has(flag.name)) {
+            let texts = if matches!(flag.arg.get_action(), ArgAction::Append) {
+                self.list(flag.name)
+            } else {
+                Vec::from_iter(self.text(flag.name).map(str::to_owned))
+            };
+            for text in texts {
+                let word = format!("--{}={text}", flag.name);
+                match grammar()
+                    .arg(flag.typed_arg())
+                    .try_get_matches_from([&word])
+                {
+                    Ok(_) => valid.push(word),
+                    Err(error) => errors.add(
+                        format!("--{} {}", flag.name, escape_unprintable(&text)),
+                        error.source().unwrap_or(&error).to_string(),
+                    ),
+                }
+            }
+        }
+
+        let matches = grammar()
+            .args(FLAGS.iter().map(FlagSpec::typed_arg))
+            .try_get_matches_from(valid);
+        let flags = matches.and_then(|matches| NodeFlags::from_arg_matches(&matches));
+        (
+            flags.expect("each value is valid, and no flag needs another"),
+            errors,
+        )
+    }
     /// Returns the last value of `name`. An empty value counts as absent, as in `daprd`.
     pub fn text(&self, name: &str) -> Option<&str> {
         debug_assert!(
@@ -232,7 +221,7 @@ impl FlagValues {
 
     /// Resolves the flags that name a file or a directory against the working directory.
     pub fn make_paths_absolute(&mut self) {
-        let names_file = |flag: &&FlagSpec| flag.value_name == "FILE" || flag.value_name == "DIR";
+        let names_file = |flag: &&FlagSpec| matches!(flag.value_name(), "FILE" | "DIR");
         for flag in FLAGS.iter().filter(names_file) {
             for value in self.values.get_mut(flag.name).into_iter().flatten() {
                 if let Ok(path) = std::path::absolute(&*value) {
@@ -244,7 +233,7 @@ impl FlagValues {
 
     /// Adds the environment's value for each flag that is absent.
     pub fn fill_from_env(&mut self, env: &callboard_os::env::ProcessEnv) {
-        for flag in FLAGS {
+        for flag in FLAGS.iter() {
             if let Some(value) = flag.env.and_then(|name| env.get(name))
                 && !self.has(flag.name)
             {
@@ -287,14 +276,14 @@ A flag wins over its variable. A flag without [env: ...] has none. A node also r
 pub fn augment(command: Command) -> Command {
     let summary = common_flags_help(command.get_styles());
     command
-        .args(FLAGS.iter().map(FlagSpec::to_arg))
+        .args(FLAGS.iter().map(FlagSpec::text_arg))
         .after_help(summary)
         .after_long_help(ENV_HELP)
 }
 
 /// Adds the flags of a node to a command that passes them on, and does not show them in its help.
 pub fn augment_hidden(command: Command) -> Command {
-    command.args(FLAGS.iter().map(|flag| flag.to_arg().hide(true)))
+    command.args(FLAGS.iter().map(|flag| flag.text_arg().hide(true)))
 }
 
 /// Renders the end of `-h`. Clap would print each flag under the heading of its group, and that
@@ -310,13 +299,14 @@ fn common_flags_help(styles: &Styles) -> String {
             .find(|flag| flag.name == *name)
             .expect("a common flag is in the table");
         let short = flag
-            .short
+            .arg
+            .get_short()
             .map(|short| format!("-{short},"))
             .unwrap_or_default();
-        let long = if flag.kind == FlagKind::Switch {
+        let long = if flag.is_switch() {
             format!("--{name}")
         } else {
-            format!("--{name} <{}>", flag.value_name)
+            format!("--{name} <{}>", flag.value_name())
         };
         text += &format!("  {literal}{short:<3} {long:<23}{literal:#}  {about}\n");
     }
@@ -327,7 +317,7 @@ fn common_flags_help(styles: &Styles) -> String {
 /// Reads the values of the flags that [`augment`] has added.
 pub fn read_values(matches: &ArgMatches) -> FlagValues {
     let mut values = FlagValues::default();
-    for flag in FLAGS {
+    for flag in FLAGS.iter() {
         for value in matches.get_many::<String>(flag.name).into_iter().flatten() {
             values.set(flag.name, value.as_str());
         }

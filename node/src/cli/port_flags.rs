@@ -16,7 +16,8 @@ use super::flags::FLAGS;
 /// this range. [`prefer_join_port`] has the exception.
 pub const DAPRD_PEER_PORTS: std::ops::Range<u16> = 47300..49348;
 
-pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig) -> PortConfig {
+pub fn read(reader: &FlagReader<'_>, app_id: &str, http_config: &HttpConfig) -> PortConfig {
+    let api = &reader.flags.api;
     let default = PortConfig::default();
     let for_program = |port: PortChoice| match reader.program {
         ProgramName::Callboard => port,
@@ -26,14 +27,11 @@ pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig)
         ProgramName::Daprd => PortChoice::fixed(port.number),
     };
 
-    let default_http = for_program(default.http);
-    let default_grpc = for_program(default.grpc);
-    let default_metrics = default.metrics.map(for_program);
     let default_peer = match reader.program {
         ProgramName::Callboard | ProgramName::Dapr => for_program(default.peer),
         ProgramName::Daprd => PortChoice::preferred(daprd_peer_port(app_id)),
     };
-    let metrics_port = reader.port("metrics-port").or(default_metrics);
+    let metrics = api.metrics_port.or(default.metrics.map(for_program));
     let console = match reader.program {
         // The user has chosen Unix sockets, which file permissions protect. A default console port
         // would open the cluster API to all users of the machine.
@@ -43,24 +41,15 @@ pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig)
         // number. Take any free port.
         ProgramName::Dapr | ProgramName::Daprd => Some(PortChoice::preferred(0)),
     };
-    let console = reader.port("console-port").or(console);
-
     PortConfig {
-        http: reader.port("dapr-http-port").unwrap_or(default_http),
-        grpc: reader.port("dapr-grpc-port").unwrap_or(default_grpc),
-        peer: reader
-            .port("dapr-internal-grpc-port")
-            .unwrap_or(default_peer),
-        metrics: if reader.switch("enable-metrics", true) {
-            metrics_port
-        } else {
-            None
-        },
-        console: if reader.switch("enable-console", true) {
-            console
-        } else {
-            None
-        },
+        http: api.dapr_http_port.unwrap_or(for_program(default.http)),
+        grpc: api.dapr_grpc_port.unwrap_or(for_program(default.grpc)),
+        peer: api.dapr_internal_grpc_port.unwrap_or(default_peer),
+        metrics: metrics.filter(|_| api.enable_metrics != Some(false)),
+        console: api
+            .console_port
+            .or(console)
+            .filter(|_| api.enable_console != Some(false)),
     }
 }
 
@@ -70,7 +59,7 @@ pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig)
 /// often give 50002 to an app or to another sidecar, which may start later.
 pub fn prefer_join_port(reader: &mut FlagReader<'_>, config: &mut Config) {
     if reader.program != ProgramName::Daprd
-        || reader.flags.text("dapr-internal-grpc-port").is_some()
+        || reader.flags.api.dapr_internal_grpc_port.is_some()
         || config.role == Some(NodeRole::Gateway)
         || !config.is_reachable(PortPurpose::Peer)
     {
@@ -80,7 +69,7 @@ pub fn prefer_join_port(reader: &mut FlagReader<'_>, config: &mut Config) {
     let join_port = PortConfig::default().peer;
     let number = join_port.number.to_string();
     let conflict = FLAGS.iter().find(|flag| {
-        flag.name.ends_with("-port") && reader.flags.list(flag.name).contains(&number)
+        flag.name.ends_with("-port") && reader.given.list(flag.name).contains(&number)
     });
     match conflict {
         Some(flag) => reader.notices.push(format!(

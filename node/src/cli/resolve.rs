@@ -24,8 +24,9 @@ use app_flags::app;
 use callboard_actors_core::missed;
 use callboard_base::held;
 use callboard_config::metrics::MetricsSpec;
+use callboard_config::secrets::SecretsConfig;
 use callboard_config::{
-    Config, HttpConfig, NodeRole, PortPurpose, ServerCertificate, ShutdownConfig,
+    Config, HttpConfig, NodeLimits, NodeRole, PortPurpose, ServerCertificate, ShutdownConfig,
 };
 use callboard_os::discovery::RunTemplate;
 use callboard_os::env::ProcessEnv;
@@ -33,17 +34,16 @@ use callboard_os::program_name::ProgramName;
 use callboard_os::{app_process, data_dir};
 use callboard_util::parse::duration::parse_go_duration;
 use log_flags::{log_plan, log_settings};
-use store_flags::{
-    at_least_a_mebibyte, bootstrap, choose_data_dir, read_mode, store_jobs, store_memory, weight,
-};
+use store_flags::{bootstrap, choose_data_dir};
 
-use super::flag_reader::FlagReader;
-use super::flags::{FLAGS, FlagGroup, FlagValues};
+use super::flag_reader::{FlagReader, addresses, positive};
+use super::flags::values::SizeOrDefault;
+use super::flags::{FLAGS, FlagValues, NodeFlags, group};
 use super::log_plan::LogPlan;
 use super::usage_errors::UsageErrors;
 use super::{
     app_id, backup_flags, cluster_flags, enrolment_flags, ingress_flags, logging, port_flags,
-    registry_flags, secret_flags, threads,
+    registry_flags, threads,
 };
 
 /// The allowed values for the largest header block of a request.
@@ -118,17 +118,16 @@ pub fn resolve_lenient(
     }
 
     flags.fill_from_env(&env);
-    let mut reader = FlagReader::new(&flags, &env, program);
-    let mut launch = read_launch(&mut reader, command);
+    let (mut launch, found) =
+        FlagReader::apply(&flags, &env, program, |reader| read_launch(reader, command));
     if is_test {
         testing_flags::use_free_ports(&mut launch.config);
     }
 
-    errors.extend(reader.errors);
+    errors.extend(found);
     (launch, errors)
 }
 
-/// Reads all flags. Errors are reported in the order in which the flags are read.
 fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -> NodeLaunch {
     report_ignored_flags(reader);
     warn_blank_variables(reader);
@@ -137,15 +136,12 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
     port_flags::prefer_join_port(reader, &mut config);
     check_config(reader, &config);
     enrolment_flags::check(reader, &config);
-    if reader.flags.text("enable-mtls").is_none() && !config.mtls.is_wanted() {
+    if reader.flags.cluster.enable_mtls.is_none() && !config.mtls.is_wanted() {
         config.mtls.is_implied = config.is_reachable(PortPurpose::Peer);
         config.mtls.enabled = config.mtls.is_implied;
     }
 
     let log = log_settings(reader, &config.app_id);
-    let logs = log_plan(reader);
-    let template = run_template(reader);
-    let check_only = reader.switch("check", false);
     let worker_threads = threads::configured_threads(reader.env).unwrap_or_else(|invalid| {
         reader.errors.extend(invalid);
         None
@@ -156,10 +152,10 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
         data,
         child,
         log,
-        log_plan: logs,
-        template,
+        log_plan: log_plan(reader.flags),
+        template: run_template(reader.flags),
         worker_threads,
-        check_only,
+        check_only: reader.flags.start.check,
         notices: std::mem::take(&mut reader.notices),
         remarks: std::mem::take(&mut reader.remarks),
         implicit_files: Vec::new(),
@@ -171,9 +167,16 @@ fn read_config(
     reader: &mut FlagReader<'_>,
     child: Option<&app_process::AppCommand>,
 ) -> (Config, data_dir::DataDirChoice) {
+    let flags = reader.flags;
     let app_id = app_id::read(reader, child);
-    let cluster = reader.name("cluster", callboard_config::DEFAULT_CLUSTER);
-    let node_name = reader.name("node-name", &app_id::default_node_name(reader, &app_id));
+    reader.reject_blank(&["cluster", "node-name"]);
+    let cluster = flags
+        .cluster
+        .cluster
+        .as_deref()
+        .unwrap_or(callboard_config::DEFAULT_CLUSTER);
+    let node_name = flags.cluster.node_name.clone();
+    let node_name = node_name.unwrap_or_else(|| app_id::default_node_name(reader, &app_id));
 
     let app = app(reader);
     let http = http(reader);
@@ -182,27 +185,21 @@ fn read_config(
     let ingress = ingress_flags::read(reader);
     port_flags::check_conflicts(reader, &ports, &http, &registry, &ingress, app.as_ref());
 
-    let join = cluster_flags::join(reader);
+    let join = &flags.cluster.join;
     let advertise = cluster_flags::advertise(reader);
-    let role = role(reader)
-        .or(enrolment_flags::enrols(reader).then_some(NodeRole::Gateway))
-        .or_else(|| registry_flags::default_role(reader, &registry));
-    let peer_listen = cluster_flags::peer_listen(reader, &http.listen, &join, advertise.as_deref());
-    let metrics_listen = metrics_listen(reader, &http);
+    // A node that serves the registry's ports holds data, unless it is ephemeral.
+    let holds_registry = registry.has_own_ports() && !flags.storage.ephemeral;
+    let role = flags
+        .cluster
+        .role
+        .or(enrolment_flags::enrols(flags).then_some(NodeRole::Gateway))
+        .or(holds_registry.then_some(NodeRole::Storage));
 
-    let data = choose_data_dir(
-        reader,
-        &cluster,
-        &node_name,
-        &join,
-        advertise.as_deref(),
-        role,
-    );
+    let data = choose_data_dir(reader, cluster, &node_name, advertise.as_deref(), role);
     // A cluster name from the environment does not count: a project may export it for all commands,
     // and the ephemeral nodes of its tests must not join that cluster.
-    let names_cluster = !join.is_empty() || reader.flags.is_explicit("cluster");
+    let names_cluster = !join.is_empty() || reader.given.is_explicit("cluster");
 
-    let wants_name_owners = reader.switch("name-owners", false);
     let base = Config::new(&app_id);
     let config = Config {
         namespace: reader
@@ -210,85 +207,88 @@ fn read_config(
             .get("NAMESPACE")
             .unwrap_or(callboard_config::DEFAULT_NAMESPACE)
             .to_owned(),
-        zone: reader.flags.text("zone").unwrap_or_default().to_owned(),
-        weight: weight(reader),
+        zone: flags.cluster.zone.clone().unwrap_or_default(),
+        weight: flags.cluster.weight.unwrap_or(base.weight),
+        peer_listen: cluster_flags::peer_listen(flags, &http.listen, advertise.as_deref()),
+        metrics_listen: metrics_listen(reader, &http),
         app,
         http,
         ports,
         bootstrap: bootstrap(reader, role),
-        shutdown: shutdown(reader),
-        reads: read_mode(reader),
-        limits: node_limits(reader, &base),
+        shutdown: shutdown(flags),
+        reads: flags.cluster.reads.unwrap_or(base.reads),
+        limits: node_limits(flags, &base.limits),
         missed_firings: missed_firings(reader),
         worker_ping_interval: worker_ping_interval(reader).unwrap_or(base.worker_ping_interval),
-        commit_at_turn_end: reader.flags.list("commit-at-turn-end"),
-        resources: reader.paths("resources-path"),
-        confirms_built_in_broker: reader.switch("built-in-broker", false),
-        confirms_built_in: reader.switch("built-in", false),
-        configurations: reader.paths("config"),
-        has_explicit_configuration: !reader.paths("config").is_empty(),
-        ignored_middleware: reader.flags.list("ignore-middleware"),
+        commit_at_turn_end: flags.app.commit_at_turn_end.clone(),
+        resources: flags.api.resources_path.clone(),
+        confirms_built_in_broker: flags.api.built_in_broker,
+        confirms_built_in: flags.api.built_in,
+        configurations: flags.api.config.clone(),
+        has_explicit_configuration: !flags.api.config.is_empty(),
+        ignored_middleware: flags.api.ignore_middleware.clone(),
         api_token: reader.env.get("DAPR_API_TOKEN").map(str::to_owned),
         app_token: reader.env.get("APP_API_TOKEN").map(str::to_owned),
-        api_logging: reader
-            .flags
-            .has("enable-api-logging")
-            .then(|| reader.switch("enable-api-logging", false)),
-        wants_name_owners,
-        shares_actor_types: !wants_name_owners && reader.flags.text("name-owners").is_some(),
-        sync_log: !reader.switch("unsafe-no-sync", false),
-        data_check_interval: reader.duration("data-check-interval", base.data_check_interval),
-        transfer_rate: at_least_a_mebibyte(reader, "transfer-rate", base.transfer_rate),
-        split_size: at_least_a_mebibyte(reader, "split-size", base.split_size),
-        store_memory: reader
-            .flags
-            .has("store-memory")
-            .then(|| store_memory(reader)),
-        store_jobs: reader.flags.has("store-jobs").then(|| store_jobs(reader)),
-        peer_listen,
-        metrics_listen,
-        console_listen: reader
-            .addresses("console-listen-address")
-            .unwrap_or_default(),
+        api_logging: flags.api.enable_api_logging,
+        wants_name_owners: flags.cluster.name_owners == Some(true),
+        shares_actor_types: flags.cluster.name_owners == Some(false),
+        sync_log: !flags.hidden.unsafe_no_sync,
+        data_check_interval: flags
+            .storage
+            .data_check_interval
+            .unwrap_or(base.data_check_interval),
+        transfer_rate: flags.cluster.transfer_rate.unwrap_or(base.transfer_rate),
+        split_size: flags.cluster.split_size.unwrap_or(base.split_size),
+        store_memory: flags.cluster.store_memory,
+        store_jobs: flags.cluster.store_jobs,
+        console_listen: addresses(&flags.api.console_listen_address).unwrap_or_default(),
         api_tls: api_tls(reader),
         metrics: MetricsSpec::default(),
-        join,
-        standalone: reader.switch("standalone", false),
+        join: join.clone(),
+        standalone: flags.cluster.standalone,
         needs_ephemeral_cluster: data == data_dir::DataDirChoice::Ephemeral && !names_cluster,
         role,
         advertise,
         kubernetes_credentials: kubernetes_credentials(reader),
-        secrets: secret_flags::read(reader),
+        secrets: secrets(reader),
         mtls: cluster_flags::mtls(reader),
         backup: backup_flags::read(reader),
         forwarding: forward_flags::read(reader, &app_id),
         registry,
         ingress,
-        cluster,
+        cluster: cluster.to_owned(),
         node_name,
         ..base
     };
     (config, data)
 }
 
-fn metrics_listen(reader: &mut FlagReader<'_>, http: &HttpConfig) -> Vec<IpAddr> {
-    reader
-        .addresses("metrics-listen-address")
-        .unwrap_or_else(|| match reader.program {
-            // As in Dapr, whose pods have their APIs on loopback only.
-            ProgramName::Daprd => callboard_config::all_interfaces(),
-            ProgramName::Callboard | ProgramName::Dapr => http.listen.clone(),
-        })
+fn secrets(reader: &FlagReader<'_>) -> SecretsConfig {
+    let api = &reader.flags.api;
+    SecretsConfig {
+        kubernetes: cluster_flags::kubernetes_access(reader.flags, reader.env),
+        is_kubernetes_mode: api.mode.as_deref() == Some("kubernetes"),
+        hides_builtin_store: api.disable_builtin_k8s_secret_store,
+        stand_in: api.secrets_from.clone(),
+    }
 }
 
-fn node_limits(reader: &mut FlagReader<'_>, base: &Config) -> callboard_config::NodeLimits {
-    callboard_config::NodeLimits {
-        slow_call: reader.duration("slow-call-after", base.limits.slow_call),
-        idempotency_window: reader
-            .positive_duration("idempotency-window", base.limits.idempotency_window),
-        deadlock: reader.duration("deadlock-after", base.limits.deadlock),
-        orphan_timeout: reader.duration("orphan-timeout", base.limits.orphan_timeout),
-        ..base.limits.clone()
+fn metrics_listen(reader: &FlagReader<'_>, http: &HttpConfig) -> Vec<IpAddr> {
+    addresses(&reader.flags.api.metrics_listen_address).unwrap_or_else(|| match reader.program {
+        // As in Dapr, whose pods have their APIs on loopback only.
+        ProgramName::Daprd => callboard_config::all_interfaces(),
+        ProgramName::Callboard | ProgramName::Dapr => http.listen.clone(),
+    })
+}
+
+fn node_limits(flags: &NodeFlags, base: &NodeLimits) -> NodeLimits {
+    let limits = &flags.limits;
+    NodeLimits {
+        slow_call: limits.slow_call_after.unwrap_or(base.slow_call),
+        idempotency_window: limits.idempotency_window.unwrap_or(base.idempotency_window),
+        deadlock: limits.deadlock_after.unwrap_or(base.deadlock),
+        orphan_timeout: limits.orphan_timeout.unwrap_or(base.orphan_timeout),
+        ..base.clone()
     }
 }
 
@@ -308,9 +308,8 @@ fn worker_ping_interval(reader: &mut FlagReader<'_>) -> Option<Duration> {
 
 /// Returns the directory with the Kubernetes credentials, if a flag names or needs it.
 fn kubernetes_credentials(reader: &FlagReader<'_>) -> Option<PathBuf> {
-    ["zone-of-kubernetes-node", "kubernetes-credentials"]
-        .into_iter()
-        .any(|flag| reader.flags.has(flag))
+    let cluster = &reader.flags.cluster;
+    (cluster.zone_of_kubernetes_node.is_some() || cluster.kubernetes_credentials.is_some())
         .then(|| cluster_flags::kubernetes_credentials(reader.flags).to_owned())
 }
 
@@ -323,7 +322,7 @@ fn check_config(reader: &mut FlagReader<'_>, config: &Config) {
         );
     }
 
-    if config.is_reachable(PortPurpose::Registry) && !reader.flags.has("registry-accounts") {
+    if config.is_reachable(PortPurpose::Registry) && !reader.given.has("registry-accounts") {
         reader.errors.add(
             "--registry-accounts",
             "other machines can reach the registry, so give this flag, with a password in \
@@ -335,9 +334,6 @@ fn check_config(reader: &mut FlagReader<'_>, config: &Config) {
     if let Some(role) = config.enrolled_role() {
         registry_flags::check_enrolled(reader, role);
         ingress_flags::check_enrolled(reader, role, &config.ingress);
-    }
-
-    if config.enrolled_role().is_some() {
         backup_flags::reject_for_enrolled(reader);
     }
 
@@ -348,29 +344,19 @@ fn check_config(reader: &mut FlagReader<'_>, config: &Config) {
     }
 }
 
-fn run_template(reader: &FlagReader<'_>) -> Option<RunTemplate> {
-    reader
-        .flags
-        .text("run-template-path")
-        .map(|path| RunTemplate {
-            path: PathBuf::from(path),
-            name: reader
-                .flags
-                .text("run-template-name")
-                .unwrap_or_default()
-                .to_owned(),
-        })
+fn run_template(flags: &NodeFlags) -> Option<RunTemplate> {
+    Some(RunTemplate {
+        path: flags.hidden.run_template_path.clone()?,
+        name: flags.hidden.run_template_name.clone().unwrap_or_default(),
+    })
 }
 
 /// Reads the certificate of the APIs. An empty flag is an error: the node would otherwise receive
 /// the operator's token in clear text.
 fn api_tls(reader: &mut FlagReader<'_>) -> Option<ServerCertificate> {
-    for flag in ["api-tls-cert", "api-tls-key"] {
-        if reader.flags.is_blank(flag) {
-            reader.reject_blank(flag);
-        }
-    }
-    reader.certificate("api-tls-cert", "api-tls-key")
+    let api = &reader.flags.api;
+    reader.reject_blank(&["api-tls-cert", "api-tls-key"]);
+    reader.certificate("api-tls", [&api.api_tls_cert, &api.api_tls_key])
 }
 
 /// Warns about empty variables that would protect something. As in Dapr, an empty variable counts
@@ -395,7 +381,7 @@ fn warn_blank_variables(reader: &mut FlagReader<'_>) {
 fn report_ignored_flags(reader: &mut FlagReader<'_>) {
     let used = FLAGS
         .iter()
-        .filter(|flag| flag.group == FlagGroup::Ignored && reader.flags.has(flag.name));
+        .filter(|flag| flag.group == group::IGNORED && reader.given.has(flag.name));
     let names: Vec<_> = used.map(|flag| format!("--{}", flag.name)).collect();
     if !names.is_empty() {
         reader.remarks.push(format!(
@@ -405,11 +391,11 @@ fn report_ignored_flags(reader: &mut FlagReader<'_>) {
     }
 
     let placement = reader
-        .flags
+        .given
         .text("placement-host-address")
         .filter(|address| !is_on_this_machine(address));
     if let Some(address) = placement
-        && !reader.flags.has("join")
+        && !reader.given.has("join")
     {
         reader.notices.push(format!(
             "no node asks {address}: for nodes on other machines or in other containers to find \
@@ -418,48 +404,39 @@ fn report_ignored_flags(reader: &mut FlagReader<'_>) {
     }
 }
 
-fn role(reader: &mut FlagReader<'_>) -> Option<NodeRole> {
-    match reader.flags.text("role")? {
-        "storage" => Some(NodeRole::Storage),
-        "gateway" => Some(NodeRole::Gateway),
-        other => {
-            reader
-                .errors
-                .add(format!("--role {other}"), "write storage or gateway");
-            None
-        }
-    }
-}
-
 fn http(reader: &mut FlagReader<'_>) -> HttpConfig {
     const KIB: u64 = 1 << 10;
     const MIB: u64 = 1 << 20;
 
-    let listen = reader
-        .addresses("dapr-listen-addresses")
-        .unwrap_or_else(|| match reader.program {
-            ProgramName::Callboard | ProgramName::Dapr => callboard_config::loopback(),
-            ProgramName::Daprd => callboard_config::all_interfaces(),
-        });
-    let public = match reader.port("dapr-public-port") {
-        Some(port) if port.number != 0 => {
-            let addresses = reader
-                .addresses("dapr-public-listen-address")
-                .unwrap_or_else(callboard_config::all_interfaces);
-            addresses
-                .into_iter()
-                .map(|ip| SocketAddr::new(ip, port.number))
-                .collect()
-        }
+    let NodeFlags {
+        api,
+        limits,
+        hidden,
+        ..
+    } = reader.flags;
+    let listen = addresses(&api.dapr_listen_addresses).unwrap_or_else(|| match reader.program {
+        ProgramName::Callboard | ProgramName::Dapr => callboard_config::loopback(),
+        ProgramName::Daprd => callboard_config::all_interfaces(),
+    });
+    let public = match api.dapr_public_port {
+        Some(port) if port.number != 0 => addresses(&api.dapr_public_listen_address)
+            .unwrap_or_else(callboard_config::all_interfaces)
+            .into_iter()
+            .map(|ip| SocketAddr::new(ip, port.number))
+            .collect(),
         Some(_) | None => Vec::new(),
     };
 
     // Dapr's older flags take a plain number: of KiB for the buffer, and of MiB for the body.
-    let read_buffer = reader.size_or_legacy(
-        "read-buffer-size",
-        "dapr-http-read-buffer-size",
+    let size = |flag: Option<SizeOrDefault>, older_flag: Option<i64>, unit: u64| {
+        let bytes = flag
+            .unwrap_or_else(|| positive(older_flag).map(|count: u64| count.saturating_mul(unit)));
+        bytes.unwrap_or(4 * unit)
+    };
+    let read_buffer = size(
+        limits.read_buffer_size,
+        hidden.dapr_http_read_buffer_size,
         KIB,
-        4 * KIB,
     );
     if !READ_BUFFER_RANGE.contains(&read_buffer) {
         reader.errors.add(
@@ -467,43 +444,42 @@ fn http(reader: &mut FlagReader<'_>) -> HttpConfig {
             "give a size from 1Ki to 16Mi",
         );
     }
-    let max_body =
-        reader.size_or_legacy("max-body-size", "dapr-http-max-request-size", MIB, 4 * MIB);
+    let max_body = size(limits.max_body_size, hidden.dapr_http_max_request_size, MIB);
 
     HttpConfig {
         listen,
         public,
-        allowed_origins: reader.flags.list("allowed-origins"),
-        allowed_hosts: reader.flags.list("allowed-hosts"),
-        unix_dir: reader.flags.text("unix-domain-socket").map(PathBuf::from),
+        allowed_origins: api.allowed_origins.clone(),
+        allowed_hosts: api.allowed_hosts.clone(),
+        unix_dir: api.unix_domain_socket.clone(),
         h2c: !reader.env.is_truthy("DAPR_HTTP_DISABLE_H2C"),
         // The largest body must fit, together with the data that nodes send with it.
-        body_memory: reader
-            .size(
-                "max-body-memory",
-                held::default_limit(callboard_sys::memory_limit()),
-            )
+        body_memory: limits
+            .max_body_memory
+            .unwrap_or_else(|| held::default_limit(callboard_sys::memory_limit()))
             .max(max_body.saturating_mul(2)),
         max_body,
         read_buffer: usize::try_from(read_buffer).unwrap_or(4 << 10),
     }
 }
 
-fn shutdown(reader: &mut FlagReader<'_>) -> ShutdownConfig {
-    let default = ShutdownConfig::default();
+fn shutdown(flags: &NodeFlags) -> ShutdownConfig {
+    let limits = &flags.limits;
     // As in Dapr, a negative number stands for the default.
-    let grace = reader.number::<i64>("dapr-graceful-shutdown-seconds", -1);
-    let grace = u64::try_from(grace).unwrap_or(default.grace.as_secs());
-    let block = reader.duration("dapr-block-shutdown-duration", Duration::ZERO);
+    let seconds = limits
+        .dapr_graceful_shutdown_seconds
+        .and_then(|seconds| seconds.try_into().ok());
     ShutdownConfig {
-        grace: Duration::from_secs(grace),
-        block: (!block.is_zero()).then_some(block),
+        grace: seconds.map_or(ShutdownConfig::default().grace, Duration::from_secs),
+        block: limits
+            .dapr_block_shutdown_duration
+            .filter(|block| !block.is_zero()),
     }
 }
 
 /// Reads the rules that decide which overdue firings of a reminder are still delivered.
 fn missed_firings(reader: &mut FlagReader<'_>) -> String {
-    let rules = reader.flags.list("missed-firings").join(",");
+    let rules = reader.flags.app.missed_firings.join(",");
     if !missed::is_valid_rule_list(&rules) {
         let max_bytes = missed::MAX_RULES_BYTES;
         let problem = format!(

@@ -31,7 +31,7 @@ use clap::{Arg, ArgMatches, Command};
 use parse::resolve_file;
 use tokio::task::JoinSet;
 
-use super::flags::{self, FlagGroup, FlagSpec};
+use super::flags::{self, FlagSpec, group};
 use super::usage_errors::UsageErrors;
 
 pub use parse::{MAX_APPS, find_in_project, parse_apps, read};
@@ -70,10 +70,10 @@ pub struct RunFileArgs {
 /// Whether the apps are as safe without this flag as with it.
 fn is_safe_to_ignore(flag: &FlagSpec) -> bool {
     match flag.group {
-        FlagGroup::Start | FlagGroup::Limits | FlagGroup::Logs | FlagGroup::Ignored => true,
-        FlagGroup::App | FlagGroup::Hidden => !["app-protocol", "app-ssl"].contains(&flag.name),
-        FlagGroup::Api => PORT_FLAGS.contains(&flag.name) || flag.name == "enable-api-logging",
-        FlagGroup::Cluster | FlagGroup::Storage | FlagGroup::Registry | FlagGroup::Ingress => false,
+        group::START | group::LIMITS | group::LOGS | group::IGNORED => true,
+        group::APP | group::HIDDEN => !["app-protocol", "app-ssl"].contains(&flag.name),
+        group::API => PORT_FLAGS.contains(&flag.name) || flag.name == "enable-api-logging",
+        _ => false,
     }
 }
 

@@ -379,13 +379,10 @@ fn the_help_of_run_shows_all_flags_except_hidden_and_ignored_ones() {
         panic!()
     };
     let help = help.to_string();
-    for flag in flags::FLAGS {
+    for flag in flags::FLAGS.iter() {
         let shown = help.contains(&format!("--{} ", flag.name))
             || help.contains(&format!("--{}[", flag.name));
-        let visible = !matches!(
-            flag.group,
-            flags::FlagGroup::Hidden | flags::FlagGroup::Ignored
-        );
+        let visible = !matches!(flag.group, flags::group::HIDDEN | flags::group::IGNORED);
         assert_eq!(shown, visible, "--{} in\n{help}", flag.name);
     }
 }

@@ -31,7 +31,7 @@ pub async fn find(flags: &FlagValues, env: &ProcessEnv) -> anyhow::Result<String
     let lookup = async {
         ensure!(!flags.has("zone"), "leave out --zone");
         let machine = flags.text(FLAG).context("the name is empty")?;
-        let access = kubernetes_access(flags, env).context(
+        let access = kubernetes_access(&flags.parse().0, env).context(
             "KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set: this is no pod",
         )?;
 

@@ -5,54 +5,47 @@ use std::time::Duration;
 use callboard_config::readiness::{AppReadiness, ReadinessProbe};
 use callboard_config::{AppConfig, AppProtocol, HealthCheck};
 
-use crate::cli::flag_reader::FlagReader;
+use crate::cli::flag_reader::{FlagReader, positive};
 
 /// Returns the app's settings, or `None` without an app port. The other flags are read in either
 /// case, so that their errors are reported.
 pub(super) fn app(reader: &mut FlagReader<'_>) -> Option<AppConfig> {
-    let port = match reader.flags.text("app-port").map(str::parse::<i64>) {
-        None => None,
-        Some(Ok(port)) if port <= 0 => None,
-        Some(Ok(port)) if u16::try_from(port).is_ok() => u16::try_from(port).ok(),
-        Some(_) => {
-            reader.reject("app-port", "not a port: give a number from 1 to 65535");
-            None
-        }
-    };
-
+    let flags = &reader.flags.app;
     let protocol = app_protocol(reader);
     let health = health(reader);
     let readiness = readiness(reader);
-    let (read_config, read_subscriptions) = init_endpoints(reader);
-    let max_concurrency = usize::try_from(reader.number::<i64>("app-max-concurrency", -1))
-        .ok()
-        .filter(|max| *max > 0);
-    let address = reader
-        .flags
-        .text("app-channel-address")
-        .unwrap_or("127.0.0.1")
-        .to_owned();
+    let queries = |endpoint: &str| {
+        !flags
+            .disable_init_endpoints
+            .iter()
+            .any(|name| name == endpoint)
+    };
 
-    port.map(|port| AppConfig {
-        port,
-        address,
+    Some(AppConfig {
+        port: flags.app_port.filter(|port| *port > 0)?,
+        address: flags
+            .app_channel_address
+            .as_deref()
+            .unwrap_or("127.0.0.1")
+            .to_owned(),
         protocol,
-        max_concurrency,
+        max_concurrency: positive(flags.app_max_concurrency),
         health,
         readiness,
-        read_config,
-        read_subscriptions,
+        read_config: queries("config"),
+        read_subscriptions: queries("subscribe"),
     })
 }
 
 /// Reads the source of the app's readiness. The status of a pod includes all its probes, so it
 /// takes precedence.
 fn readiness(reader: &mut FlagReader<'_>) -> Option<AppReadiness> {
-    if let Some(pod) = reader.flags.text("app-readiness-of-pod") {
+    let flags = &reader.flags.app;
+    if let Some(pod) = &flags.app_readiness_of_pod {
         return Some(AppReadiness::Pod(pod.to_owned()));
     }
 
-    match serde_json::from_str::<Vec<ReadinessProbe>>(reader.flags.text("app-readiness-probes")?) {
+    match serde_json::from_str::<Vec<ReadinessProbe>>(flags.app_readiness_probes.as_deref()?) {
         Ok(probes) => (!probes.is_empty()).then_some(AppReadiness::Probes(probes)),
         Err(error) => {
             let problem =
@@ -64,25 +57,8 @@ fn readiness(reader: &mut FlagReader<'_>) -> Option<AppReadiness> {
 }
 
 fn app_protocol(reader: &mut FlagReader<'_>) -> AppProtocol {
-    let tls = reader.switch("app-ssl", false);
-    let protocol = match reader
-        .flags
-        .text("app-protocol")
-        .map(str::to_ascii_lowercase)
-        .as_deref()
-    {
-        None | Some("http") => AppProtocol::Http,
-        Some("https") => AppProtocol::Https,
-        Some("h2c") => AppProtocol::H2c,
-        Some("grpc") => AppProtocol::Grpc,
-        Some("grpcs") => AppProtocol::Grpcs,
-        Some(_) => {
-            reader.reject("app-protocol", "write http, https, h2c, grpc or grpcs");
-            AppProtocol::Http
-        }
-    };
-
-    match (tls, protocol) {
+    let protocol = reader.flags.app.app_protocol.unwrap_or(AppProtocol::Http);
+    match (reader.flags.hidden.app_ssl, protocol) {
         (true, AppProtocol::Http | AppProtocol::Https) => AppProtocol::Https,
         (true, AppProtocol::Grpc | AppProtocol::Grpcs) => AppProtocol::Grpcs,
         (true, AppProtocol::H2c) => {
@@ -98,32 +74,26 @@ fn app_protocol(reader: &mut FlagReader<'_>) -> AppProtocol {
 
 /// Returns the health check, if it is enabled. A number that is not positive means the default.
 fn health(reader: &mut FlagReader<'_>) -> Option<HealthCheck> {
-    let default = HealthCheck::default();
-    let interval_seconds: i64 = reader.number("app-health-probe-interval", 0);
-    let timeout_millis: i64 = reader.number("app-health-probe-timeout", 0);
-    let threshold: i64 = reader.number("app-health-threshold", 0);
-    let path = reader
-        .flags
-        .text("app-health-check-path")
-        .unwrap_or(&default.path);
-    let path = if path.starts_with('/') {
-        path.to_owned()
-    } else {
-        format!("/{path}")
-    };
-
-    let positive = |n: i64| u64::try_from(n).ok().filter(|n| *n > 0);
-    let health = HealthCheck {
-        path,
-        interval: positive(interval_seconds).map_or(default.interval, Duration::from_secs),
-        timeout: positive(timeout_millis).map_or(default.timeout, Duration::from_millis),
-        threshold: positive(threshold)
-            .map_or(default.threshold, |n| u32::try_from(n).unwrap_or(u32::MAX)),
-    };
-
-    if !reader.switch("enable-app-health-check", false) {
+    let flags = &reader.flags.app;
+    if !flags.enable_app_health_check {
         return None;
     }
+
+    let default = HealthCheck::default();
+    let path = flags
+        .app_health_check_path
+        .as_deref()
+        .unwrap_or(&default.path);
+    let health = HealthCheck {
+        path: format!("/{}", path.strip_prefix('/').unwrap_or(path)),
+        interval: positive(flags.app_health_probe_interval)
+            .map_or(default.interval, Duration::from_secs),
+        timeout: positive(flags.app_health_probe_timeout)
+            .map_or(default.timeout, Duration::from_millis),
+        threshold: positive(flags.app_health_threshold).map_or(default.threshold, |count: u64| {
+            count.try_into().unwrap_or(u32::MAX)
+        }),
+    };
     if health.timeout > health.interval {
         let problem = format!(
             "longer than the time between probes, which is {} s",
@@ -135,23 +105,4 @@ fn health(reader: &mut FlagReader<'_>) -> Option<HealthCheck> {
         );
     }
     Some(health)
-}
-
-/// Whether the node queries the app for its configuration, and for its subscriptions.
-fn init_endpoints(reader: &mut FlagReader<'_>) -> (bool, bool) {
-    let mut read_config = true;
-    let mut read_subscriptions = true;
-    for endpoint in reader.flags.list("disable-init-endpoints") {
-        match endpoint.as_str() {
-            "config" => read_config = false,
-            "subscribe" => read_subscriptions = false,
-            other => {
-                reader.errors.add(
-                    format!("--disable-init-endpoints {other}"),
-                    "write config or subscribe",
-                );
-            }
-        }
-    }
-    (read_config, read_subscriptions)
 }

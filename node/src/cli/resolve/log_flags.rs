@@ -1,47 +1,26 @@
 //! Reads the flags for the level, format and destinations of logs.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 
 use callboard_os::program_name::ProgramName;
 
 use crate::cli::flag_reader::FlagReader;
+use crate::cli::flags::NodeFlags;
 use crate::cli::log_plan::{LogDestination, LogPlan};
-use crate::cli::logging::{self, LogOutput};
+use crate::cli::logging::{LogFormat, LogLevel, LogOutput, LogSettings};
 
-pub(super) fn log_settings(reader: &mut FlagReader<'_>, app_id: &str) -> logging::LogSettings {
-    let level = match reader
-        .flags
-        .text("log-level")
-        .map(str::to_ascii_lowercase)
-        .as_deref()
-    {
-        None | Some("info") => logging::LogLevel::Info,
-        Some("trace" | "debug") => logging::LogLevel::Debug,
-        Some("warn" | "warning") => logging::LogLevel::Warn,
-        Some("error" | "fatal" | "panic") => logging::LogLevel::Error,
-        Some(_) => {
-            reader.reject("log-level", "write debug, info, warn or error");
-            logging::LogLevel::Info
-        }
-    };
+pub(super) fn log_settings(reader: &mut FlagReader<'_>, app_id: &str) -> LogSettings {
+    let flags = &reader.flags.logs;
+    let is_json = flags
+        .log_format
+        .map_or(flags.log_as_json, |format| format == LogFormat::Json);
 
-    let is_json = match reader.flags.text("log-format") {
-        None => reader.switch("log-as-json", false),
-        Some("json") => true,
-        Some("text") => false,
-        Some(_) => {
-            reader.reject("log-format", "write text or json");
-            false
-        }
-    };
-
-    logging::LogSettings {
-        level,
+    LogSettings {
+        level: flags.log_level.unwrap_or(LogLevel::Info),
         format: match reader.program {
-            _ if is_json => logging::LogFormat::Json,
-            ProgramName::Callboard => logging::LogFormat::Text,
-            ProgramName::Dapr | ProgramName::Daprd => logging::LogFormat::Logfmt,
+            _ if is_json => LogFormat::Json,
+            ProgramName::Callboard => LogFormat::Text,
+            ProgramName::Dapr | ProgramName::Daprd => LogFormat::Logfmt,
         },
         outputs: log_outputs(reader),
         app_id: app_id.to_owned(),
@@ -51,8 +30,8 @@ pub(super) fn log_settings(reader: &mut FlagReader<'_>, app_id: &str) -> logging
 }
 
 fn log_outputs(reader: &mut FlagReader<'_>) -> BTreeSet<LogOutput> {
-    let mut names = reader.flags.list("log-outputs");
-    names.extend(reader.flags.text("log-file").map(str::to_owned));
+    let mut names = reader.flags.logs.log_outputs.clone();
+    names.extend(reader.flags.logs.log_file.clone());
     if names.is_empty() {
         return BTreeSet::from([match reader.program {
             ProgramName::Callboard => LogOutput::Stderr,
@@ -65,7 +44,7 @@ fn log_outputs(reader: &mut FlagReader<'_>) -> BTreeSet<LogOutput> {
         "log-file-max-backups",
         "log-file-max-age",
     ];
-    if let Some(flag) = limits.iter().find(|flag| reader.flags.has(flag)) {
+    if let Some(flag) = limits.iter().find(|flag| reader.given.has(flag)) {
         reader.notices.push(format!(
             "--{flag}: the node does not rotate its log: use logrotate with copytruncate"
         ));
@@ -82,23 +61,16 @@ fn log_outputs(reader: &mut FlagReader<'_>) -> BTreeSet<LogOutput> {
 
 /// Reads the log destinations that `run -f` passes to its nodes. Returns `None` without
 /// `--log-folder`.
-pub(super) fn log_plan(reader: &mut FlagReader<'_>) -> Option<LogPlan> {
-    let mut destination =
-        |flag, default_destination| match reader.flags.text(flag).map(LogDestination::parse) {
-            None => default_destination,
-            Some(Some(destination)) => destination,
-            Some(None) => {
-                reader.reject(flag, "write console, file or fileAndConsole");
-                default_destination
-            }
-        };
-
-    let app = destination("app-log-destination", LogDestination::Both);
-    let node = destination("daprd-log-destination", LogDestination::File);
-    let directory = reader.flags.text("log-folder").map(PathBuf::from)?;
+pub(super) fn log_plan(flags: &NodeFlags) -> Option<LogPlan> {
     Some(LogPlan {
-        directory,
-        app,
-        node,
+        directory: flags.hidden.log_folder.clone()?,
+        app: flags
+            .hidden
+            .app_log_destination
+            .unwrap_or(LogDestination::Both),
+        node: flags
+            .hidden
+            .daprd_log_destination
+            .unwrap_or(LogDestination::File),
     })
 }

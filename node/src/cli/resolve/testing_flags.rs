@@ -6,7 +6,7 @@
 use callboard_config::{Config, PortChoice};
 use callboard_os::env::{ProcessEnv, TEST_DIR};
 
-use crate::cli::flags::{FLAGS, FlagGroup, FlagSpec, FlagValues};
+use crate::cli::flags::{FLAGS, FlagSpec, FlagValues, group};
 use crate::cli::usage_errors::UsageErrors;
 
 /// Whether the node belongs to a test cluster.
@@ -16,7 +16,7 @@ pub(super) fn is_test(env: &ProcessEnv) -> bool {
 
 /// Whether a flag could lead a node to another cluster, or to data that outlives the test.
 fn is_about_cluster(flag: &FlagSpec) -> bool {
-    matches!(flag.group, FlagGroup::Cluster | FlagGroup::Storage)
+    matches!(flag.group, group::CLUSTER | group::STORAGE)
 }
 
 /// Returns the environment without the variables about the cluster, and about a daprd that has
