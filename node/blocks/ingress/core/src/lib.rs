@@ -31,7 +31,7 @@
 //! | [`route_settings`], `route_policies` | what a route without a bundle asks of a request; the policies for it |
 //! | `route_tokens`, `route_redirects` | where a route finds a JWT; where the redirects of its target lead |
 //! | [`routing`] | which endpoint gets a request |
-//! | [`testing`] | a node without a network, for unit tests and fuzzing |
+//! | [`testing`] | a node without a network, for unit tests and fuzzing. Release builds lack it |
 //!
 //! Elements, variables and error codes follow Apigee's "API proxy configuration reference", "Flow
 //! variables reference" and the reference page of each policy.
@@ -86,6 +86,7 @@ pub mod routing;
 pub mod secret;
 pub mod target;
 pub mod template;
+#[cfg(any(test, debug_assertions))]
 pub mod testing;
 pub mod variable;
 mod xml_shape;
