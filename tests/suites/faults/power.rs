@@ -315,7 +315,7 @@ async fn after_a_power_cut_every_acknowledged_transaction_is_there_whole() {
 
 /// Checks that the same procedure finds a real loss. The node is prepared in order, stopped, and
 /// only then runs without syncs. So it starts again, and lacks only what was acknowledged since
-/// then. Such a log has no zeros; the mutant `log-sync` shows the same with them.
+/// then. Such a log has no zeros.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_syncing_a_power_cut_loses_acknowledged_transactions() {
     let app = App::hosting(&[KIND]).await;
