@@ -48,7 +48,7 @@ build: tools ## the optimised binary and its benchmark, in the target folder's r
 dist: tools ## the binary that is shipped, with profile-guided optimisation, in the target folder's shipped/ (90 minutes)
 	@.ci/pgo
 
-test: binaries ## the unit tests, the conformance of one node, a short simulation and a few real clusters
+test: binaries ## the tests of actors, Raft and storage, the conformance of one node, a short simulation and a real cluster
 ifeq ($(shell uname -s),Darwin)
 	@echo "The simulation and the tests of processes need Linux. These are the tests of system calls, storage and replication."
 	@.ci/test -p callboard-sys -p callboard-storage -p callboard-machine -p callboard-raft --lib
@@ -119,7 +119,7 @@ pin: binaries ## lets a commit write the data that every later build must open: 
 	@earlier=$$(.ci/build-commit "$(FROM)"); CALLBOARD_EARLIER_BIN=$$earlier CALLBOARD_PIN=$$(git rev-parse --short=8 "$(FROM)^{commit}") \
 		$(PROGRESS) cargo test --locked -p callboard-tests --test upgrade -- --ignored --nocapture pinned::
 
-mutants: tools ## takes out each rule that makes this safe: a test must go red (MUTANT=name tries one)
+mutants: tools ## takes out each of the main safety rules: a test must go red (MUTANT=name tries one)
 	@.ci/mutants $(MUTANT)
 
 sim: tools ## whole clusters in one thread: every firewall of three nodes, and SEEDS=500; SEED=17 replays one
