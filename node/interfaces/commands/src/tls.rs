@@ -112,7 +112,7 @@ fn client_config() -> anyhow::Result<Arc<ClientConfig>> {
     };
 
     let pem = std::fs::read(&path)
-        .and_then(|bytes| Ok(callboard_util::text::decode(&bytes)?.into_owned()))
+        .map(|bytes| callboard_util::text::decode_pem(&bytes))
         .with_context(|| format!("{CA_FILE}: cannot read {}", path.display()))?;
     let config = tls::endpoint(&ClientTls {
         root_ca: Some(pem),

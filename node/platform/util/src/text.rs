@@ -1,4 +1,4 @@
-//! Reads the bytes of a user's file as text. No byte is ever replaced or dropped.
+//! Reads the bytes of a user's file as text. No byte that counts is ever replaced or dropped.
 
 use std::borrow::Cow;
 use std::io;
@@ -43,6 +43,11 @@ pub fn decode_declared<'a>(label: &[u8], bytes: &'a [u8]) -> Result<Cow<'a, str>
     decode_with(encoding.output_encoding(), bytes)
 }
 
+/// Decodes a PEM file. Only its blocks count, which are ASCII, so other text may be in any encoding.
+pub fn decode_pem(bytes: &[u8]) -> String {
+    UTF_8.decode(bytes).0.into_owned()
+}
+
 fn decode_with<'a>(default: &'static Encoding, bytes: &'a [u8]) -> Result<Cow<'a, str>, NotText> {
     match default.decode(bytes) {
         (text, _, false) => Ok(text),
@@ -69,6 +74,12 @@ mod tests {
         for bytes in files {
             assert_eq!(decode(bytes).unwrap(), "é\n");
         }
+    }
+
+    #[test]
+    fn a_pem_file_may_have_a_byte_order_mark_and_comments_in_any_encoding() {
+        assert_eq!(decode_pem(b"\xff\xfe-\0\n\0"), "-\n");
+        assert!(decode_pem(b"friendlyName: Caf\xe9\n-----BEGIN").ends_with("\n-----BEGIN"));
     }
 
     #[test]

@@ -56,7 +56,8 @@ fn parse_certified_key(chain: &str, key: &str) -> Result<CertifiedKey, Box<dyn s
     // The errors of the PEM reader may quote a line of the key, so they are replaced by fixed
     // texts.
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
-    let chain = chain.map_err(|_| "it is no valid PEM text")?;
+    let chain = chain.ok().filter(|chain| !chain.is_empty());
+    let chain = chain.ok_or("it is no certificate in PEM form")?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
         .map_err(|_| "its key is no private key in PEM form")?;
 

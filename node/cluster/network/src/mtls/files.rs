@@ -25,8 +25,7 @@ impl CertificateContent {
     /// If a file cannot be read.
     pub fn read(files: &CertificateFiles) -> Result<Self, Error> {
         let read = |path: &Path| {
-            let pem =
-                std::fs::read(path).and_then(|bytes| Ok(text::decode(&bytes)?.as_bytes().to_vec()));
+            let pem = std::fs::read(path).map(|bytes| text::decode_pem(&bytes).into_bytes());
             pem.map_err(|why| Error::Read {
                 path: path.to_owned(),
                 why,

@@ -41,9 +41,12 @@ const HANDSHAKE_RECORD: u8 = 22;
 /// Why a server has no certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
-    /// This file cannot be read, or is not in PEM form.
+    /// This file cannot be read.
     #[error("{path}: {why}", path = .0.display(), why = .1)]
-    File(PathBuf, rustls::pki_types::pem::Error),
+    File(PathBuf, io::Error),
+    /// This file lacks what the text names.
+    #[error("{path}: holds no {what} in PEM form", path = .0.display(), what = .1)]
+    Content(PathBuf, &'static str),
     /// The key is of an unknown kind, or does not belong to the certificate.
     #[error("the certificate cannot be used: {0}")]
     Unusable(#[from] rustls::Error),
@@ -99,23 +102,20 @@ async fn reload_periodically(
 }
 
 fn load_certificate(files: &ServerCertificate) -> Result<Arc<CertifiedKey>, CertificateError> {
-    let file_error = |path: &PathBuf| {
-        let path = path.clone();
-        move |error| CertificateError::File(path, error)
+    let read = |path: &PathBuf| match std::fs::read(path) {
+        Ok(bytes) => Ok(text::decode_pem(&bytes).into_bytes()),
+        Err(error) => Err(CertificateError::File(path.clone(), error)),
     };
-    let read = |path: &PathBuf| {
-        let pem = std::fs::read(path).and_then(|bytes| Ok(text::decode(&bytes)?.into_owned()));
-        pem.map_err(rustls::pki_types::pem::Error::Io)
-    };
-    let chain =
-        read(&files.chain).and_then(|pem| CertificateDer::pem_slice_iter(pem.as_bytes()).collect());
-    let key = read(&files.key).and_then(|pem| PrivateKeyDer::from_pem_slice(pem.as_bytes()));
-    let key = key.map_err(file_error(&files.key))?;
+    let key = PrivateKeyDer::from_pem_slice(&read(&files.key)?)
+        .map_err(|_| CertificateError::Content(files.key.clone(), "private key"))?;
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(&files.chain)?).collect();
+    let chain = chain.ok().filter(|chain| !chain.is_empty());
+    let chain = chain.ok_or(CertificateError::Content(
+        files.chain.clone(),
+        "certificate",
+    ))?;
 
-    let certified_key = CertifiedKey::new(
-        chain.map_err(file_error(&files.chain))?,
-        sign::any_supported_type(&key)?,
-    );
+    let certified_key = CertifiedKey::new(chain, sign::any_supported_type(&key)?);
     certified_key.keys_match()?;
     Ok(Arc::new(certified_key))
 }
