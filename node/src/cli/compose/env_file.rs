@@ -21,7 +21,7 @@ static STATEMENT: LazyLock<Regex> = LazyLock::new(|| {
         format!(r"(?<name>[\w.-]+)[ \t]*[=:][ \t]*(?<value>{quoted}|.*?)(?:[ \t]+#.*)?");
     let start = r"^(?:\xEF\xBB\xBF)?[ \t]*(?:export[ \t]+)?";
     Regex::new(&format!(
-        r"(?mR-u){start}(?:{assignment}|#[^\r\n\x00]*|[\w.-]+)[ \t]*$"
+        r"(?mR-u){start}(?:{assignment}|#[^\r\n\x00]*|[\w.\[\]-]+)[ \t]*$"
     ))
     .expect("a valid expression")
 });

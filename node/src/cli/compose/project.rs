@@ -43,7 +43,7 @@ impl ComposeProject {
         let mut variables = process_variables(env);
         let files = match files {
             [] => {
-                variables = with_env_file(variables, working_dir)?;
+                variables = with_env_files(variables, working_dir, env)?;
                 default_files(working_dir, &variables)
             }
             files => files.to_vec(),
@@ -65,7 +65,7 @@ impl ComposeProject {
         let project = Self {
             model,
             directory: directory.to_owned(),
-            variables: with_env_file(variables, directory)?,
+            variables: with_env_files(variables, directory, env)?,
         };
 
         ensure!(
@@ -327,9 +327,28 @@ fn process_variables(env: &ProcessEnv) -> ComposeVariables {
     env.names().map(pair).collect()
 }
 
-/// Adds those variables of the directory's `.env` file that are not set yet.
-fn with_env_file(set: ComposeVariables, directory: &Path) -> anyhow::Result<ComposeVariables> {
-    let mut variables = env_file::read(&directory.join(".env"), &set, &set)?;
+/// Adds those variables that are not set yet: from the files of `COMPOSE_ENV_FILES`, or else from the
+/// directory's `.env`.
+fn with_env_files(
+    set: ComposeVariables,
+    directory: &Path,
+    env: &ProcessEnv,
+) -> anyhow::Result<ComposeVariables> {
+    let is_disabled = matches!(
+        env.get("COMPOSE_DISABLE_ENV_FILE"),
+        Some("1" | "t" | "T" | "true" | "True" | "TRUE")
+    );
+    let working_dir = Path::new(env.get("PWD").unwrap_or("."));
+    let files = match env.get("COMPOSE_ENV_FILES").filter(|list| !list.is_empty()) {
+        Some(list) => list.split(',').map(|name| working_dir.join(name)).collect(),
+        None if is_disabled => Vec::new(),
+        None => vec![directory.join(".env")],
+    };
+
+    let mut variables = set.clone();
+    for file in files {
+        variables.extend(env_file::read(&file, &variables, &set)?);
+    }
     variables.extend(set);
     Ok(variables)
 }

@@ -4,6 +4,10 @@ use super::*;
 
 /// Returns the override of a project with these files.
 fn convert(files: &[(&str, &str)]) -> anyhow::Result<String> {
+    convert_with(("UNUSED", ""), files)
+}
+
+fn convert_with(variable: (&str, &str), files: &[(&str, &str)]) -> anyhow::Result<String> {
     let directory = tempfile::tempdir().unwrap();
     for (name, text) in files {
         let path = directory.path().join(name);
@@ -11,7 +15,7 @@ fn convert(files: &[(&str, &str)]) -> anyhow::Result<String> {
         std::fs::write(path, text).unwrap();
     }
     let path = directory.path().to_str().unwrap();
-    let env = ProcessEnv::from([("PWD", path), ("HOME", path)]);
+    let env = ProcessEnv::from([("PWD", path), ("HOME", path), variable]);
     let text = run(&[], "ours", &env)?;
     assert_eq!(text, run(&[], "ours", &env)?, "the token stays the same");
     Ok(text)
@@ -238,6 +242,27 @@ fn the_last_list_of_files_counts_with_its_separator() {
     let services = services(&text.unwrap());
     let names: Vec<_> = services.as_object().unwrap().keys().collect();
     assert_eq!(names, ["callboard", "a", "b"]);
+}
+
+#[test]
+fn variables_of_compose_choose_the_env_files() {
+    let files = [
+        ("compose.yaml", "services: {a: {command: daprd -app-id a}}"),
+        ("b.yaml", "services: {b: {command: daprd -app-id b}}"),
+        ("c.yaml", "services: {c: {command: daprd -app-id c}}"),
+        (".env", "[section]\nCOMPOSE_FILE=b.yaml"),
+        ("one.env", "COMPOSE_FILE=b.yaml\nLETTER=c"),
+        ("two.env", "COMPOSE_FILE=${LETTER}.yaml"),
+    ];
+    for (variable, expected) in [
+        (("COMPOSE_DISABLE_ENV_FILE", "0"), "b"),
+        (("COMPOSE_DISABLE_ENV_FILE", "1"), "a"),
+        (("COMPOSE_ENV_FILES", "one.env,two.env"), "c"),
+    ] {
+        let services = services(&convert_with(variable, &files).unwrap());
+        let names: Vec<_> = services.as_object().unwrap().keys().collect();
+        assert_eq!(names, ["callboard", expected]);
+    }
 }
 
 #[test]
