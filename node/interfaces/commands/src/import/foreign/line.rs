@@ -71,7 +71,9 @@ impl ImportLine {
             return Ok(None);
         }
 
-        let marks: LineKindMarkers = serde_json::from_slice(line)?;
+        let text = str::from_utf8(line)
+            .map_err(|_| anyhow::anyhow!("it is not valid UTF-8: save the file as UTF-8"))?;
+        let marks: LineKindMarkers = serde_json::from_str(text)?;
         if marks.hidden {
             return Ok(Some(Self::Hidden));
         }
