@@ -452,7 +452,13 @@ impl IngressEnvironment {
 
 /// Formats an error without secrets and without the names of Rust's types.
 fn describe(error: &serde_saphyr::Error) -> String {
-    const PLAIN_WORDS: [(&str, &str); 5] = [
+    const PLAIN_WORDS: [(&str, &str); 8] = [
+        ("expected sequence start", "expected a list"),
+        ("expected mapping start", "expected names with values"),
+        (
+            "externally tagged enum expected scalar or mapping",
+            "expected a text, or a name with a value",
+        ),
         ("invalid u16", "expected a whole number from 0 to 65535"),
         (
             "invalid u32",
@@ -492,6 +498,8 @@ mod tests {
         for (file, expected) in [
             ("routeSeconds: 30s", "a whole number from 0"),
             ("routeSeconds: 0", "a whole number above 0"),
+            ("targetServers: a", "expected a list"),
+            ("routes: a", "expected names with values"),
             ("routes: {/a: {to: }}", "the value is missing"),
             (
                 "targetServers: [{name: a, host: b, port: 70000}]",
