@@ -353,6 +353,36 @@ async fn turns_outlive_the_stop_of_a_node_that_is_their_owner_and_their_host() {
     assert!(shop.cluster.node_mut(0).wait_exit(TIMEOUT).await.success());
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn callers_learn_from_the_fail_over_that_the_next_owner_of_their_turns_has_failed() {
+    for fail in [Node::kill_alone, Node::pause] {
+        let mut shop = Shop::open(LONG_GRACE).await;
+        let before = shop.owners().await;
+        let running = shop.begin_orders("place", None).await;
+        shop.cluster.node(0).terminate();
+        shop.until_without_owner(0).await;
+
+        let after = shop.owners().await;
+        let successor_of = |id: &String| {
+            let partition = partition_of(id, before.len() as u32).0 as usize;
+            (before[partition] == "app-0").then(|| after[partition].clone())
+        };
+        let successor = running.keys().find_map(successor_of);
+        let orphans = running.into_iter();
+        let orphans = orphans.filter(|(id, _)| successor_of(id) == successor);
+        let is_first = successor == Some(json!("app-1"));
+        fail(shop.cluster.node(if is_first { 1 } else { 2 }));
+
+        // The gate is closed, so the origin does not even begin to wait for a verdict.
+        for (_, call) in orphans {
+            let response = call.await.expect("sent");
+            response.expect_error(500, "ERR_OUTCOME_UNKNOWN", "");
+        }
+        shop.gate.open();
+        assert!(shop.cluster.node_mut(0).wait_exit(MOVED).await.success());
+    }
+}
+
 /// Each group has one vote, which moves with the partition.
 #[tokio::test(flavor = "multi_thread")]
 async fn turns_outlive_the_stop_of_one_of_two_storage_nodes() {

@@ -83,7 +83,7 @@ type TokenFloor = (u64, Epoch);
 
 /// Tracks the actor instances in one app, and checks each dispatch and write against their fencing
 /// tokens.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ActivationFence {
     limits: FenceLimits,
     instances: ActorTable<HostedInstance>,

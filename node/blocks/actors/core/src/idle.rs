@@ -16,7 +16,7 @@ use callboard_util::Instant;
 
 /// Lower bounds of the idle deadlines of the activations, each named by its slot in the table of
 /// mailboxes.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct IdleQueue {
     order: BTreeSet<(Instant, usize)>,
     /// The entry of each slot, by slot number; [`Instant::MAX`]: none. Slot numbers are small and

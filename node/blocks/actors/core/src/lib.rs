@@ -14,7 +14,8 @@
 //! | where | module | decides |
 //! |---|---|---|
 //! | caller | [`router`] | whether a failed call is retried, and for how long |
-//! | owner | [`mailbox`] | which call has its turn, and which ones wait |
+//! | owner | [`owner`] | who ends a turn, which write begins, and how an epoch begins and is handed over |
+//! | | [`mailbox`] | which call has its turn, and which ones wait |
 //! | | [`activation`] | when an activation is opened, is idle, or has to end |
 //! | | [`hosts`] | which node's app runs a new activation |
 //! | | [`output_gate`] | which writes are held, which commit together, and when a response may leave |
@@ -75,6 +76,7 @@ mod idle;
 pub mod mailbox;
 pub mod missed;
 pub mod output_gate;
+pub mod owner;
 pub mod router;
 mod table;
 pub mod timer;

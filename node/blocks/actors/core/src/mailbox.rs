@@ -78,7 +78,7 @@ use crate::idle::IdleQueue;
 use crate::table::ActorTable;
 
 /// The mailboxes and activations of one partition under one epoch.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Mailboxes {
     epoch_token: EpochToken,
     limits: MailboxLimits,
@@ -375,12 +375,12 @@ impl Mailboxes {
         let slot = &self.slots[slot];
         let reentrancy = request.config.reentrancy;
         if let Some(chain) = chain {
-            // The call comes from a turn of an older epoch, for whose end the actor is on hold.
+            // The call comes from a turn of an older epoch, which blocks the actor.
             if slot
                 .work
-                .hold
+                .blocked_by
                 .as_ref()
-                .is_some_and(|hold| hold.chain.as_ref() == Some(chain))
+                .is_some_and(|old| old.chain.as_ref() == Some(chain))
             {
                 return Err(TurnRefusal::Superseded);
             }
@@ -541,7 +541,7 @@ impl Mailboxes {
         self.counts.running -= 1;
     }
 
-    /// Decides what follows after a turn, a write or a hold has ended: the activation's
+    /// Decides what follows after a turn, a write or a block has ended: the activation's
     /// deactivation, or the next waiting call. If there is neither, the actor is at rest, or its
     /// slot is freed.
     fn settle(&mut self, now: Instant, slot: usize, effects: &mut MailboxEffects) {

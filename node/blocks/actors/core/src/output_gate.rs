@@ -81,7 +81,7 @@ pub enum GateRefusal {
 }
 
 /// Values that commit together, each with its size in bytes.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct GateBatch<K, V> {
     values: BTreeMap<K, (V, usize)>,
     bytes: usize,
@@ -129,7 +129,7 @@ impl<K: Ord, V> GateBatch<K, V> {
 }
 
 /// The held writes of one activation.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct OutputGate<K, V> {
     limits: GateLimits,
     /// The writes of the running turn. `None`: no turn runs.

@@ -21,7 +21,7 @@ pub trait HasActorKey {
 }
 
 /// A slab of per-actor values, with an index by actor key.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ActorTable<T> {
     slots: Slab<T>,
     /// Slot numbers, by the hash of the actor's name.

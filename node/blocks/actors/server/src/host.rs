@@ -12,6 +12,7 @@
 //!   service              requests from owners on other nodes
 //!   sessions             leases from owners on other nodes
 //!   dispatch             runs one request of a turn                            <- an actor call comes in here
+//!   dispatch_record      its span and its statistics
 //!   actor_host           the handle: runs jobs, and knows which actors are active
 //!   removal              how an instance is removed from the app
 //!   deactivation         the requests that end an instance, and what their responses prove
@@ -29,6 +30,7 @@ pub mod activation_journal;
 mod actor_host;
 mod deactivation;
 mod dispatch;
+mod dispatch_record;
 mod handler_file;
 pub(crate) mod handlers;
 mod instances;

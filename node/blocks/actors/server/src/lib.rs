@@ -110,7 +110,8 @@
 //!
 //! A node stops, or the placement table names another leader. The move waits for no app: the next
 //! owner B takes over the lock and the held writes of each running turn. The old owner A stays the
-//! turn's *origin*, which has the request and the caller.
+//! turn's *origin*, which has the request and the caller. [`callboard_actors_core::owner`] has the
+//! rules; these are the messages.
 //!
 //! 1. A waits for jobs and for the work of services, while turns continue (`owner/drain.rs`).
 //! 2. A sends a `HandoverOffer`. If B is slow, no turn has stopped, and A backs off
@@ -126,10 +127,10 @@
 //! 8. After the commit, B sends its `TurnVerdict`, and A releases the response
 //!    (`owner/handed_turns.rs`).
 //!
-//! If the notice is lost, or A or B crashes, the move becomes a fail-over. A node that stops waits
-//! for the turns whose origin it is. At the end of its grace time it cuts them off: their callers
-//! get `ERR_OUTCOME_UNKNOWN`, and their writes and publishes are refused. Without a successor, it
-//! holds back all calls but those that running turns may need
+//! If A or B crashes, the move becomes a fail-over, whose `Seal` tells A that no verdict will come.
+//! A node that stops waits for the turns whose origin it is. At the end of its grace time it cuts
+//! them off: their callers get `ERR_OUTCOME_UNKNOWN`, and their writes and publishes are refused.
+//! Without a successor, it holds back all calls but those that running turns may need
 //! (`node/blocks/actors/core/src/final_drain.rs`).
 //!
 //! # A fail-over
@@ -161,7 +162,7 @@
 //!   `owner/turn_commits/gated_turn.rs`;
 //!   `owner/gates.rs`, `retire`).
 //! - A running turn ends at exactly one owner; after a hand-over, its response leaves only with
-//!   that owner's verdict (`owner/handover.rs`; `owner/handed_turns.rs`).
+//!   that owner's verdict (`node/blocks/actors/core/src/owner.rs`; `owner/handed_turns.rs`).
 //! - A reminder change that comes with a different trace is not part of the running turn. One that
 //!   is lost with a failed turn is reported, even after a crash (`app_writes.rs`;
 //!   `owner/intents.rs`).

@@ -1,20 +1,22 @@
 //! The owner of one partition: it runs the mailboxes of its actors, fires their reminders, and
 //! reads and writes their state.
 //!
-//! Each job is one type in one file. A type uses only types below it, and holds only what its job
+//! The decisions are made by a state machine: read [`callboard_actors_core::owner`] first. This module
+//! drives it, with clocks, tasks and the log. Each job is one type in one file. A type uses only types below it, and holds only what its job
 //! needs:
 //!
 //! ```text
 //!   partition_owner   PartitionOwner     claims an epoch, serves it, hands the partition over
-//!   takeover          EpochTakeover      fences older epochs at every host before the first turn of an epoch
+//!   takeover                             sends the requests that come before the first turn of an epoch
 //!   state             OwnerState         one epoch: builds the types below, and ends them
 //!   requests          OwnerRequests      handles a request about one actor        <- an actor call comes in here
 //!   services          EpochServices      runs the work of other crates in the epoch
 //!   inherited         InheritedTurns     continues the turns that the former owner has handed over
-//!   handover          EpochHandover      ends the epoch in order, and describes its running turns
+//!   handover          EpochHandover      ends the epoch in order, and copies the writes of its running turns
 //!   import            OwnerImport        writes rows that come from another store
 //!   maintenance       OwnerMaintenance   deactivates idle actors and starts due reminders
 //!   reminder_firing   ReminderRunner     fires one occurrence, and commits its outcome
+//!   exclusive                            runs a write from outside the app as a turn
 //!   turn              TurnRunner         runs one turn at its host
 //!   turn_record       TurnRecord         tells the tracker, the statistics and the trace what a call does
 //!   turn_gate         TurnGate           tells the caller of a turn whether its writes may commit
@@ -62,6 +64,7 @@
 mod call_tracker;
 mod context;
 mod drain;
+mod exclusive;
 mod gates;
 mod handed_turns;
 mod handover;

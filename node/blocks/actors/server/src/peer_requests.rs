@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use callboard_network::peer::{FieldLimitedBodies, PeerFailure, PeerHandlers, PeerId};
 use callboard_proto::calls as wire;
-use callboard_types::{Epoch, PartitionId};
+use callboard_types::PartitionId;
 use callboard_util::Instant;
 
 use crate::host::service::HostService;
 use crate::owner::host_client::HostClient;
 use crate::owner::{HandedTurns, PartitionOwner};
 use crate::protocol::gateway_rights::is_from_host;
-use crate::protocol::{HostLeaseEnd, convert_handover, failure};
+use crate::protocol::{HostLeaseEnd, convert, convert_handover, failure};
 use crate::runtime::Actors;
 
 callboard_network::declare_calls! {
@@ -146,11 +146,15 @@ async fn handle_seal(
     seal: wire::Seal,
 ) -> Result<wire::SealReport, PeerFailure> {
     // Only a node that has claimed the partition sends this, so it is the owner.
-    actors.partitions().learn(PartitionId(seal.partition));
+    let seal = convert::decode_seal(seal);
+    actors.partitions().learn(seal.partition);
     actors
         .owner_cache()
-        .update(PartitionId(seal.partition), Epoch(seal.epoch), from.node);
-    Ok(host.seal(from.node, seal))
+        .update(seal.partition, seal.epoch, from.node);
+
+    let range = actors.partitions().map().range(seal.partition);
+    actors.owners().handed_turns().on_seal(range, &seal);
+    Ok(host.seal(from.node, &seal))
 }
 
 /// Responds to the ping of a host with the partitions that this node owns at this moment, which

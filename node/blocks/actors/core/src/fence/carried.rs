@@ -66,7 +66,7 @@ impl InstanceWrites {
 }
 
 /// The rows of one turn in flight.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) enum TurnRows {
     /// The turn has none, but could use them.
     Absent,

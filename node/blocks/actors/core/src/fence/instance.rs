@@ -47,7 +47,7 @@ impl InstanceState {
 }
 
 /// A turn that was dispatched and has not ended.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct TurnInFlight {
     /// The serial number of the turn's `TurnPass`.
     pub(super) serial: u64,
@@ -63,7 +63,7 @@ pub(super) struct TurnInFlight {
 }
 
 /// The fence's entry for one actor.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct HostedInstance {
     pub(super) actor: ActorKey,
     pub(super) state: InstanceState,

@@ -40,9 +40,9 @@ impl OwnershipChange {
     /// Returns when all leases granted by former owners have ended.
     ///
     /// `leases` are those of the next owner, which has granted none yet.
-    pub fn leases_end(self, now: Instant, leases: &HostLeases, other_nodes: usize) -> Instant {
+    pub fn leases_end(self, now: Instant, leases: &HostLeases, is_only_node: bool) -> Instant {
         match self {
-            OwnershipChange::Unplanned if other_nodes > 0 => leases.previous_leases_end(),
+            OwnershipChange::Unplanned if !is_only_node => leases.previous_leases_end(),
             OwnershipChange::Unplanned | OwnershipChange::Planned => now,
         }
     }
@@ -177,15 +177,15 @@ mod tests {
         };
         let responses = HostLeases::new(config, Instant(100));
         assert_eq!(
-            OwnershipChange::Unplanned.leases_end(Instant(150), &responses, 1),
+            OwnershipChange::Unplanned.leases_end(Instant(150), &responses, false),
             Instant(706)
         );
         assert_eq!(
-            OwnershipChange::Unplanned.leases_end(Instant(150), &responses, 0),
+            OwnershipChange::Unplanned.leases_end(Instant(150), &responses, true),
             Instant(150)
         );
         assert_eq!(
-            OwnershipChange::Planned.leases_end(Instant(150), &responses, 9),
+            OwnershipChange::Planned.leases_end(Instant(150), &responses, false),
             Instant(150)
         );
     }

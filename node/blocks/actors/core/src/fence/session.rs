@@ -307,7 +307,7 @@ impl OwnerLeases {
 }
 
 /// The owner's side: when it last granted each host a lease.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct HostLeases {
     config: SessionConfig,
     last_granted: BTreeMap<NodeId, Instant>,

@@ -420,27 +420,19 @@ impl Mailboxes {
         EpochEnd { waiting, running }
     }
 
-    /// Blocks the actor's turns until `release`, because a turn of an older epoch may still run on
+    /// Blocks the actor's turns until `unblock`, because a turn of an older epoch may still run on
     /// a host. A call of `chain` comes from inside that turn and is refused.
-    ///
-    /// # Errors
-    ///
-    /// The epoch is over, or the table is full.
-    pub fn hold(
-        &mut self,
-        actor: &ActorKey,
-        chain: Option<ReentrancyId>,
-    ) -> Result<(), TurnRefusal> {
-        let slot = self.slot_for(actor)?;
-        self.slots[slot].work.hold = Some(SupersededTurn { chain });
-        Ok(())
+    pub fn block(&mut self, actor: &ActorKey, chain: Option<ReentrancyId>) {
+        if let Ok(slot) = self.slot_beyond_limit(actor) {
+            self.slots[slot].work.blocked_by = Some(SupersededTurn { chain });
+        }
     }
 
-    /// Lifts a [`hold`](Self::hold), because the older turn or its drain time has ended.
-    pub fn release(&mut self, now: Instant, actor: &ActorKey) -> MailboxEffects {
+    /// Lifts a [`block`](Self::block), because the older turn or its drain time has ended.
+    pub fn unblock(&mut self, now: Instant, actor: &ActorKey) -> MailboxEffects {
         let mut effects = MailboxEffects::new();
         if let Some(slot) = self.slots.find(actor)
-            && self.slots[slot].work.hold.take().is_some()
+            && self.slots[slot].work.blocked_by.take().is_some()
         {
             self.settle(now, slot, &mut effects);
         }

@@ -38,13 +38,13 @@ impl Mailboxes {
     ///
     /// # Errors
     ///
-    /// The actor has another turn, the epoch is over, or the table is full.
+    /// The actor has another turn, or the epoch is over.
     pub fn inherit(
         &mut self,
         now: Instant,
         entry: InheritedEntry<'_>,
     ) -> Result<TurnStart, TurnRefusal> {
-        let slot = self.slot_for(entry.actor)?;
+        let slot = self.slot_beyond_limit(entry.actor)?;
         let state = &mut self.slots[slot];
         let joins_turn = matches!((&state.work.holder, entry.chain), (Some(turn), Some(chain)) if turn.has_chain(chain));
         if !joins_turn {

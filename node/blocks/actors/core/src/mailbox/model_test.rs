@@ -320,17 +320,14 @@ impl MailboxModel {
             MailboxEvent::Hold { actor, chain } => {
                 let known = self.actors[actor].exists() || self.existing() < LIMITS.activations;
                 let chain = chain.map(chain_name);
-                assert_eq!(
-                    self.table.hold(&self.keys[actor], chain.clone()).is_ok(),
-                    known
-                );
                 if known {
+                    self.table.block(&self.keys[actor], chain.clone());
                     self.actors[actor].held = Some(chain);
                 }
             }
             MailboxEvent::Release { actor } => {
                 self.actors[actor].held = None;
-                let effects = self.table.release(self.time(), &self.keys[actor]);
+                let effects = self.table.unblock(self.time(), &self.keys[actor]);
                 self.watch(effects);
             }
             MailboxEvent::Quiesce => {

@@ -21,7 +21,7 @@ pub(super) struct QueuedCall {
 }
 
 /// Calls that share a position in the queue and enter their turn together.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct CallGroup {
     pub(super) kind: TurnKind,
     pub(super) chain: Option<ReentrancyId>,
@@ -40,7 +40,7 @@ impl CallGroup {
 }
 
 /// The waiting calls of one actor.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct CallQueue {
     groups: VecDeque<CallGroup>,
     /// The number of calls in all groups.

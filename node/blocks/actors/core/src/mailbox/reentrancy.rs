@@ -62,7 +62,7 @@ impl ReentrancyPolicy {
 }
 
 /// The turn that holds an actor's lock. It ends when its last entry has ended.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct LockHolder {
     pub(super) kind: TurnKind,
     pub(super) chain: Option<ReentrancyId>,

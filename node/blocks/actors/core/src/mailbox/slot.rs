@@ -1,7 +1,7 @@
 //! What the table of mailboxes knows about one actor.
 //!
 //! A slot exists as long as there is an activation, a turn, a waiting call, an unresolved write or
-//! a *hold*, which blocks the actor while a turn of an older epoch may still run. When none of them
+//! a *block*, which lasts while a turn of an older epoch may still run. When none of them
 //! is left, it is freed. Most slots have only the activation, so the memory for the rest
 //! ([`SlotWork`]) is allocated only while it is needed.
 
@@ -17,7 +17,7 @@ use crate::activation::ActivationLife;
 use crate::table::HasActorKey;
 
 /// The mailbox and the activation of one actor.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct MailboxSlot {
     pub(super) actor: ActorKey,
     pub(super) config: MailboxTypeConfig,
@@ -27,7 +27,7 @@ pub(super) struct MailboxSlot {
 }
 
 /// The running turn, the waiting calls and the in-flight writes of one actor.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct SlotWork {
     /// The turn that holds the lock.
     pub(super) holder: Option<LockHolder>,
@@ -35,11 +35,11 @@ pub(super) struct SlotWork {
     /// Writes that may still take effect: no turn starts while there is one.
     pub(super) unresolved: usize,
     /// A turn of an older epoch may still run on a host: no turn starts.
-    pub(super) hold: Option<SupersededTurn>,
+    pub(super) blocked_by: Option<SupersededTurn>,
 }
 
 /// The [`SlotWork`] of an actor. Reading it costs no memory; the first change allocates it.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct SlotWorkBox(Option<Box<SlotWork>>);
 
 impl SlotWorkBox {
@@ -57,7 +57,7 @@ impl Deref for SlotWorkBox {
             holder: None,
             queue: CallQueue::new(),
             unresolved: 0,
-            hold: None,
+            blocked_by: None,
         };
         self.0.as_deref().unwrap_or(&NONE)
     }
@@ -70,7 +70,7 @@ impl DerefMut for SlotWorkBox {
 }
 
 /// A turn under an older epoch, as its host reported it.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct SupersededTurn {
     /// Calls of this chain come from inside that turn. They are refused: that turn would wait for
     /// them, and they would wait for that turn.
@@ -95,10 +95,10 @@ impl MailboxSlot {
 
     /// Whether no turn runs, and nothing forbids the next one.
     pub(super) fn may_begin_turn(&self) -> bool {
-        self.work.holder.is_none() && self.work.unresolved == 0 && self.work.hold.is_none()
+        self.work.holder.is_none() && self.work.unresolved == 0 && self.work.blocked_by.is_none()
     }
 
-    /// Whether the actor has no turn, waiting call, unresolved write or hold.
+    /// Whether the actor has no turn, waiting call, unresolved write or block.
     pub(super) fn is_at_rest(&self) -> bool {
         self.may_begin_turn() && self.work.queue.is_empty()
     }
@@ -110,12 +110,12 @@ impl MailboxSlot {
             holder,
             queue,
             unresolved,
-            hold,
+            blocked_by,
         } = &*self.work;
         let is_free_or_deactivating = holder
             .as_ref()
             .is_none_or(|holder| holder.kind == TurnKind::Deactivate);
-        is_free_or_deactivating && *unresolved == 0 && hold.is_none() && queue.is_empty()
+        is_free_or_deactivating && *unresolved == 0 && blocked_by.is_none() && queue.is_empty()
     }
 
     /// When the activation becomes idle if no other turn starts.

@@ -27,7 +27,7 @@ pub struct CallId(pub u64);
 /// Identifies one entry of a turn. The caller keeps this id from the start of the entry to its end.
 /// An id is never used twice, so an old one matches no entry, and the functions that get it do
 /// nothing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TurnId {
     pub(super) slot: usize,
     pub(super) serial: u64,

@@ -1032,16 +1032,16 @@ fn when_the_epoch_is_over_waiting_calls_are_returned_and_running_turns_no_longer
 fn an_actor_that_still_runs_under_an_older_epoch_is_held_and_its_nested_calls_are_refused() {
     let mut table = table();
     let a = cat("a");
-    table.hold(&a, Some("old".into())).unwrap();
+    table.block(&a, Some("old".into()));
     assert_eq!(
         refused(call_in(&mut table, &a, 1, "old")),
         TurnRefusal::Superseded
     );
     queued(call_in(&mut table, &a, 2, "x"));
-    assert_eq!(one_start(table.release(T, &a)).0, 2);
-    assert!(table.release(T, &a).is_empty());
-    table.hold(&cat("b"), None).unwrap();
-    table.release(T, &cat("b"));
+    assert_eq!(one_start(table.unblock(T, &a)).0, 2);
+    assert!(table.unblock(T, &a).is_empty());
+    table.block(&cat("b"), None);
+    table.unblock(T, &cat("b"));
     assert_eq!(
         table.slots.len(),
         1,

@@ -102,17 +102,20 @@ impl Mailboxes {
 
     /// Returns the actor's slot, inserting one if there is none.
     pub(super) fn slot_for(&mut self, actor: &ActorKey) -> Result<usize, TurnRefusal> {
+        if self.slots.len() >= self.limits.activations && self.slots.find(actor).is_none() {
+            return Err(TurnRefusal::TooManyActivations);
+        }
+        self.slot_beyond_limit(actor)
+    }
+
+    /// Returns a slot even if the table is full. That is for turns that run already: without a slot,
+    /// the actor's next turn would overlap them.
+    pub(super) fn slot_beyond_limit(&mut self, actor: &ActorKey) -> Result<usize, TurnRefusal> {
         if self.phase == EpochPhase::Ended {
             return Err(TurnRefusal::EpochOver);
         }
-        if let Some(slot) = self.slots.find(actor) {
-            return Ok(slot);
-        }
-
-        if self.slots.len() >= self.limits.activations {
-            return Err(TurnRefusal::TooManyActivations);
-        }
-        Ok(self.insert(actor, MailboxTypeConfig::default()))
+        let found = self.slots.find(actor);
+        Ok(found.unwrap_or_else(|| self.insert(actor, MailboxTypeConfig::default())))
     }
 
     fn mark_ending(&mut self, actor: &ActorKey, reason: EndReason) {

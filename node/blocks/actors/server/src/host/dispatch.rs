@@ -1,6 +1,9 @@
 //! Runs one request of a turn in the app, if the activation fence admits it. The fence keeps the
 //! app from having two instances of an actor, and gives each admitted request a *pass*.
 //!
+//! From top to bottom: the request is checked, gets its pass once the actor's previous instance is
+//! gone, goes to the app, and gives the pass back.
+//!
 //! An in-flight request is a value that reports its end to the fence when it is dropped. So
 //! neither a panic nor a shutdown leaves an actor blocked.
 
@@ -13,26 +16,21 @@ use callboard_actors_core::carried_state::CarriedState;
 use callboard_actors_core::fence::{
     DeleteResponse, DispatchHeader, DispatchVerdict, RemovalProgress, SessionId, TurnPass,
 };
-use callboard_actors_core::handlers::TurnContext;
 use callboard_app::Error as AppError;
-use callboard_app::call::{ACTIVATION_ID, AppCall, OCCURRENCE, REENTRANCY_ID};
+use callboard_app::call::{ACTIVATION_ID, AppCall, OCCURRENCE};
 use callboard_base::clock;
 use callboard_base::tasks::pin_in_place;
 use callboard_http::internal_headers;
 use callboard_http::rare_headers::RareHeaders;
 use callboard_http::trace_context::SpanContext;
-use callboard_telemetry::stats::{
-    AppWatch, CallStats, method_from_path, response_body, response_status,
-};
-use callboard_telemetry::traces::span;
-use callboard_telemetry::traces::span::Span;
 use callboard_types::{ActorKey, FencingToken, ReentrancyId};
 use callboard_util::Instant;
 use http::Response;
 
 use super::actor_host::{ActorHost, classify_lost_connection, report_failure};
 use super::deactivation::may_have_failed_to_activate;
-use super::handlers::{HandlerCommits, turn_context};
+use super::dispatch_record::DispatchRecord;
+use super::handlers::HandlerCommits;
 use super::instances::HostedInstances;
 use crate::counters::Callback;
 use crate::protocol::host_error::Error;
@@ -244,17 +242,6 @@ impl ActorHost {
     }
 }
 
-/// Returns which callback of the runtime a turn is, or `None` for an ordinary call.
-fn turn_callback(tick: Option<&TickRef>, call: &AppCall) -> Option<Callback> {
-    match tick {
-        Some(_) => Some(Callback::Timer),
-        None => call
-            .headers
-            .has_rare(&OCCURRENCE)
-            .then_some(Callback::Reminder),
-    }
-}
-
 /// Waits for the end of an actor's previous instance, no longer than a call waits for its turn. The
 /// first wait of a request sets `until`.
 ///
@@ -276,36 +263,6 @@ async fn wait_for_previous<T>(
             );
             AppError::NotSent(reason + ". It may wait for this call: that is a deadlock")
         })
-}
-
-/// Whether a turn's request reached the app.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum RequestDelivery {
-    /// The request certainly did not reach the app.
-    NotSent,
-    MaybeSent,
-}
-
-impl RequestDelivery {
-    fn from_result(result: &Result<Response<Bytes>, AppError>) -> Self {
-        match result {
-            Err(
-                AppError::NotInitialized
-                | AppError::Unhealthy
-                | AppError::NotSent(_)
-                | AppError::Overloaded
-                | AppError::Forbidden
-                | AppError::Invalid(_),
-            ) => RequestDelivery::NotSent,
-            Ok(_)
-            | Err(
-                AppError::Lost(_)
-                | AppError::Unresponsive(_)
-                | AppError::TimedOut(_)
-                | AppError::TooLarge { .. },
-            ) => RequestDelivery::MaybeSent,
-        }
-    }
 }
 
 /// A turn's request that the fence has admitted. It ends with [`finish`](Self::finish), or when
@@ -381,7 +338,7 @@ impl InFlightTurn {
         }
         let has_shut_down = result.is_err() && instances.table().has_shut_down();
         let delivery = RequestDelivery::from_result(&result);
-        let result = result.map(|response| self.mark_read(Box::new(response)));
+        let result = result.map(|response| self.note_read(Box::new(response)));
         self.finish(delivery);
 
         let result = match (result, app_before) {
@@ -407,7 +364,7 @@ impl InFlightTurn {
     }
 
     /// Tells an owner on another node that the app has read the state.
-    fn mark_read(&self, mut response: BoxedResponse) -> BoxedResponse {
+    fn note_read(&self, mut response: BoxedResponse) -> BoxedResponse {
         let has_read = |pass| self.instances.table().fence.has_read(&self.actor, pass);
         if self.has_remote_owner && self.pass.is_some_and(has_read) {
             response.extensions_mut().insert(StateWasRead);
@@ -453,47 +410,43 @@ impl Drop for InFlightTurn {
     }
 }
 
-/// The record of one request at its host, for the trace and the statistics.
-struct DispatchRecord {
-    /// What the app sends back with the writes of this turn.
-    context: TurnContext,
-    watch: AppWatch,
-    span: Span,
+/// Whether a turn's request reached the app.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RequestDelivery {
+    /// The request certainly did not reach the app.
+    NotSent,
+    MaybeSent,
 }
 
-impl DispatchRecord {
-    /// Starts the record. The headers of `call` name the span `parent`. If its trace is recorded,
-    /// they then name a new one.
-    fn begin(
-        stats: &CallStats,
-        actor: &ActorKey,
-        call: &mut AppCall,
-        parent: Option<SpanContext>,
-    ) -> Self {
-        let path = call.uri.path();
-        let name = || format!("CallActor/{}/{}", actor.actor_type, method_from_path(path));
-        let mut span = Span::child(&mut call.headers, span::SpanKind::Server, name);
-        span.set_attribute("url.path", path);
-
-        let sent = if span.is_recorded() {
-            SpanContext::from_headers(&call.headers)
-        } else {
-            parent
-        };
-        let chain = call
-            .headers
-            .get_rare(&REENTRANCY_ID)
-            .and_then(|chain| chain.to_str().ok());
-        Self {
-            context: turn_context(sent, &call.headers),
-            watch: stats.turn(actor, path, chain, sent),
-            span,
+impl RequestDelivery {
+    fn from_result(result: &Result<Response<Bytes>, AppError>) -> Self {
+        match result {
+            Err(
+                AppError::NotInitialized
+                | AppError::Unhealthy
+                | AppError::NotSent(_)
+                | AppError::Overloaded
+                | AppError::Forbidden
+                | AppError::Invalid(_),
+            ) => RequestDelivery::NotSent,
+            Ok(_)
+            | Err(
+                AppError::Lost(_)
+                | AppError::Unresponsive(_)
+                | AppError::TimedOut(_)
+                | AppError::TooLarge { .. },
+            ) => RequestDelivery::MaybeSent,
         }
     }
+}
 
-    fn end(mut self, response: &Result<Response<Bytes>, AppError>) {
-        self.span.set_outcome(response);
-        self.watch
-            .end_with_body(response_status(response), response_body(response));
+/// Returns which callback of the runtime a turn is, or `None` for an ordinary call.
+fn turn_callback(tick: Option<&TickRef>, call: &AppCall) -> Option<Callback> {
+    match tick {
+        Some(_) => Some(Callback::Timer),
+        None => call
+            .headers
+            .has_rare(&OCCURRENCE)
+            .then_some(Callback::Reminder),
     }
 }

@@ -16,6 +16,7 @@ use super::removal::OngoingTurns;
 use super::sessions::HostSessions;
 use crate::protocol::convert::{self, InvalidMessage};
 use crate::protocol::failure;
+use crate::protocol::handover::EpochSeal;
 use crate::protocol::host_error::Error;
 
 impl From<InvalidMessage> for PeerFailure {
@@ -106,8 +107,8 @@ impl HostService {
 
     /// Refuses tokens of older epochs from here on, and reports the partition's activations and
     /// running turns.
-    pub fn seal(&self, owner: NodeId, message: wire::Seal) -> wire::SealReport {
-        let report = self.host.seal(&convert::decode_seal(message));
+    pub fn seal(&self, owner: NodeId, seal: &EpochSeal) -> wire::SealReport {
+        let report = self.host.seal(seal);
         // The new owner may keep these instances, so start pinging it for leases.
         if !report.activations.is_empty() || !report.running.is_empty() {
             self.sessions.wake(owner);

@@ -21,11 +21,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::context::OwnerContext;
 use super::scheduler::TurnScheduler;
-use super::table::OwnerTable;
+use super::table::EpochOwner;
 use crate::protocol::owner_error::Error;
 
-/// How often a drain checks what still runs.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest wait for jobs while turns continue.
 const JOB_DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a node without a successor looks for held calls that its turns need.
@@ -69,34 +67,23 @@ impl OwnerDrain {
     pub async fn finish_jobs(&self, cause: DrainCause) -> JobPause {
         let pause = JobPause::begin(&self.scheduler);
         let now = clock::monotonic();
-        // The hand-over notice must name the token that the host has. So a renewal that is in
-        // flight is waited for like a job.
-        let is_busy = |table: &OwnerTable| table.running_jobs > 0 || !table.unrenewed.is_empty();
+        let scheduler = &self.scheduler;
+        let is_busy = |owner: &EpochOwner| owner.has_jobs() || owner.is_renewing_tokens();
         let DrainCause::Shutdown { by } = cause else {
-            self.wait_while(now.saturating_add(JOB_DRAIN_TIMEOUT), is_busy)
-                .await;
+            let deadline = now.saturating_add(JOB_DRAIN_TIMEOUT);
+            scheduler.wait_while(deadline, is_busy).await;
             return pause;
         };
 
         let half = JOB_DRAIN_TIMEOUT.min(by.saturating_since(now) / 2);
-        self.wait_while(now.saturating_add(half), is_busy).await;
-        self.scheduler.table().mailboxes.quiesce();
-        self.wait_while(by, |table| {
-            table.running_jobs > 0 && table.mailboxes.counts().waiting == 0
-        })
-        .await;
+        scheduler
+            .wait_while(now.saturating_add(half), is_busy)
+            .await;
+        scheduler.report(|owner| owner.mailboxes.quiesce());
+        let delays_no_call =
+            |owner: &EpochOwner| owner.has_jobs() && owner.mailboxes.counts().waiting == 0;
+        scheduler.wait_while(by, delays_no_call).await;
         pause
-    }
-
-    /// Waits while the epoch lasts and `condition` holds, until `deadline` at most.
-    async fn wait_while(&self, deadline: Instant, condition: impl Fn(&OwnerTable) -> bool) {
-        let waits = || {
-            let table = self.scheduler.table();
-            !table.mailboxes.is_ended() && condition(&table)
-        };
-        while waits() && clock::monotonic() < deadline {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
     }
 
     /// Waits for a moment in which none of these partitions has a running turn, because their node
@@ -114,7 +101,7 @@ impl OwnerDrain {
             NextOwner::StartsAtOnce => began,
             NextOwner::AfterRestart => began.saturating_add(deadline.saturating_since(began) / 2),
         };
-        let first_new_calls: Vec<_> = partitions.iter().map(|drain| drain.hold_calls()).collect();
+        let first_new_calls: Vec<_> = partitions.iter().map(|drain| drain.pause_calls()).collect();
         let mut final_drain = FinalDrain::new(began, deadline);
 
         loop {
@@ -147,22 +134,24 @@ impl OwnerDrain {
                     .scheduler
                     .start_selected_calls(|_call, turn| turn.is_needed(&needed));
             }
-            let drained = partitions
+            let progress = partitions
                 .iter()
-                .map(|drain| Box::pin(drain.scheduler.drained.notified()));
-            let _ = tokio::time::timeout(NESTED_CALL_DELAY, select_all(drained)).await;
+                .map(|drain| Box::pin(drain.scheduler.progress.notified()));
+            let _ = tokio::time::timeout(NESTED_CALL_DELAY, select_all(progress)).await;
         }
     }
 
     /// Starts no more turns and jobs. Returns an id above those of all calls that have arrived.
-    fn hold_calls(&self) -> CallId {
-        let mut table = self.scheduler.table();
-        table.mailboxes.quiesce();
-        table.next_call()
+    fn pause_calls(&self) -> CallId {
+        self.scheduler.report(|owner| {
+            owner.mailboxes.quiesce();
+            owner.next_call()
+        })
     }
 
     fn is_quiescent(&self, next_owner: NextOwner) -> bool {
-        let has_no_turn = self.scheduler.table().mailboxes.quiesce() == DrainProgress::Drained;
+        let has_no_turn =
+            self.scheduler.table().owner.mailboxes.quiesce() == DrainProgress::Drained;
         match next_owner {
             NextOwner::StartsAtOnce => has_no_turn && !self.is_busy(),
             NextOwner::AfterRestart => has_no_turn,
@@ -171,17 +160,16 @@ impl OwnerDrain {
 
     /// Whether a turn, a commit or a job runs.
     pub fn is_busy(&self) -> bool {
-        let table = self.scheduler.table();
-        let running = table.mailboxes.counts().running + table.pending_commits + table.running_jobs;
-        !table.mailboxes.is_ended() && running > 0
+        let owner = &self.scheduler.table().owner;
+        let has_turns = owner.mailboxes.counts().running > 0;
+        !owner.is_over() && (has_turns || owner.has_commits() || owner.has_jobs())
     }
 
-    /// Waits until no job or commit runs, or the epoch has ended.
+    /// Waits until no job or commit runs, or the epoch has ended. No job begins meanwhile.
     pub async fn wait_for_work(&self) {
-        self.wait_while(Instant::MAX, |table| {
-            table.running_jobs + table.pending_commits > 0
-        })
-        .await;
+        let _pause = JobPause::begin(&self.scheduler);
+        let has_work = |owner: &EpochOwner| owner.has_jobs() || owner.has_commits();
+        self.scheduler.wait_while(Instant::MAX, has_work).await;
     }
 
     /// Resolves when this node closes its store. Callers of turns and jobs must leave then, because
@@ -192,7 +180,7 @@ impl OwnerDrain {
 
     /// Stops firing reminders because the node is about to stop. Calls are still served.
     pub fn stop_firing(&self) {
-        self.scheduler.table().closing = true;
+        self.scheduler.report(EpochOwner::begin_stop);
     }
 
     /// Ends all activations because the node stops. No turn starts any more, waiting calls return
@@ -200,9 +188,9 @@ impl OwnerDrain {
     pub fn close(&self) {
         {
             let mut table = self.scheduler.table();
-            table.closing = true;
-            table.mailboxes.quiesce();
-            for parked in table.mailboxes.take_parked(clock::monotonic()) {
+            table.owner.begin_stop();
+            table.owner.mailboxes.quiesce();
+            for parked in table.owner.mailboxes.take_parked(clock::monotonic()) {
                 table.grants.remove(&parked.call);
             }
         }
@@ -221,14 +209,14 @@ pub(crate) struct JobPause(Arc<TurnScheduler>);
 
 impl JobPause {
     fn begin(scheduler: &Arc<TurnScheduler>) -> Self {
-        scheduler.table().job_pauses += 1;
+        scheduler.report(EpochOwner::pause_jobs);
         Self(scheduler.clone())
     }
 }
 
 impl Drop for JobPause {
     fn drop(&mut self) {
-        self.0.table().job_pauses -= 1;
+        self.0.report(EpochOwner::resume_jobs);
     }
 }
 
@@ -243,19 +231,15 @@ impl RunningJob {
     ///
     /// The node stops, or hands the partition over.
     pub(super) fn begin(scheduler: &Arc<TurnScheduler>) -> Result<Self, Error> {
-        let mut table = scheduler.table();
-        if table.closing || !table.mailboxes.is_open() || table.job_pauses > 0 {
+        if !scheduler.table().owner.begin_job() {
             return Err(Error::NotServing(scheduler.partition()));
         }
-        table.running_jobs += 1;
         Ok(Self(scheduler.clone()))
     }
 }
 
 impl Drop for RunningJob {
     fn drop(&mut self) {
-        let scheduler = &self.0;
-        scheduler.table().running_jobs -= 1;
-        scheduler.drained.notify_waiters();
+        self.0.report(EpochOwner::end_job);
     }
 }

@@ -1,36 +1,24 @@
-//! The turns that this node has dispatched and then handed to another owner.
-//!
-//! This node stays their *origin*: it gets the app's response, and has the connection to the
-//! caller. The actor's lock and the *held* writes, which are buffered until the turn ends, are at
-//! the new owner. So the two end such a turn together:
-//!
-//! ```text
-//!   owner  -> origin   AwaitTurn     returns the outcome when the app has responded
-//!   owner                            commits the held writes, frees the lock, checks its lease
-//!   owner  -> origin   TurnVerdict   the origin releases the response, or reports that the outcome is not known
-//! ```
-//!
-//! The origin keeps the outcome until it has a verdict. So if the partition moves again, the next
-//! owner repeats `AwaitTurn`.
+//! Drives the node's [`Origin`]: connects the task of each handed turn with the owner that has
+//! inherited it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_actors_core::mailbox::TurnEnd;
+use callboard_actors_core::owner::Origin;
 use callboard_base::clock;
 use callboard_dapr::actor_config::MAX_DRAIN;
-use callboard_types::{Activation, ActorKey};
+use callboard_types::{Activation, ActorKey, FencingToken, HashRange};
 use callboard_util::Instant;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 use crate::cancel_set::CancelSet;
-use crate::protocol::handover::TurnOutcome;
+use crate::protocol::handover::{EpochSeal, TurnOutcome};
 use crate::protocol::owner_error::Error;
 
-/// How long a response waits for its verdict. None comes if the next owner has failed, or has not
-/// got the hand-over notice.
+/// How long a response waits for its verdict if this node hears neither from the next owner nor of
+/// a fail-over.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Whether the response of a turn may be released.
@@ -38,17 +26,10 @@ pub(crate) type TurnVerdict = Result<(), Error>;
 
 /// The handed turns of one node. Clones share them.
 #[derive(Clone, Default)]
-pub struct HandedTurns(Arc<Mutex<OriginTable>>);
+pub struct HandedTurns(Arc<Mutex<Origin<Waiter>>>);
 
-#[derive(Default)]
-struct OriginTable {
-    by_number: BTreeMap<u64, AwaitedTurn>,
-    last_number: u64,
-}
-
-/// A turn without a verdict.
-struct AwaitedTurn {
-    actor: ActorKey,
+/// The way to the task of a turn.
+struct Waiter {
     handed_at: Instant,
     outcome: watch::Sender<Option<TurnOutcome>>,
     verdict: oneshot::Sender<TurnVerdict>,
@@ -57,70 +38,85 @@ struct AwaitedTurn {
     cuts: Arc<CancelSet<Activation>>,
 }
 
+impl Waiter {
+    /// Ends the turn. If its app has not responded yet, the caller does not wait for that any more.
+    fn conclude(self, verdict: TurnVerdict) {
+        if self.outcome.borrow().is_none() {
+            self.outcome
+                .send_replace(Some(TurnOutcome::without_response(TurnEnd::Cut)));
+            self.cuts.cancel([self.activation]);
+        }
+
+        // The task of the turn may have ended with the node.
+        let _ = self.verdict.send(verdict);
+    }
+}
+
 impl HandedTurns {
-    /// Adds a turn. Its wait for the app can be cut off by cancelling `activation` in `cuts`.
+    /// Adds a turn, as [`Origin::add`] does. Its wait for the app can be cut off by cancelling its
+    /// activation in `cuts`.
     pub(super) fn add(
         &self,
         actor: &ActorKey,
-        activation: Activation,
+        token: FencingToken,
         cuts: &Arc<CancelSet<Activation>>,
-    ) -> HandedRequest {
+    ) -> Option<HandedRequest> {
         let outcome = watch::Sender::new(None);
         let (send_verdict, verdict) = oneshot::channel();
-        let turn = AwaitedTurn {
-            actor: actor.clone(),
+        let waiter = Waiter {
             handed_at: clock::monotonic(),
             outcome: outcome.clone(),
             verdict: send_verdict,
-            activation,
+            activation: token.activation,
             cuts: cuts.clone(),
         };
 
         // The wall clock gives a number above those of the node's previous process.
-        let mut table = self.0.lock();
-        let number =
-            (table.last_number + 1).max(u64::try_from(clock::wall().as_micros()).unwrap_or(0));
-        table.last_number = number;
-        table.by_number.insert(number, turn);
-
-        HandedRequest {
+        let min_number = u64::try_from(clock::wall().as_micros()).unwrap_or(0);
+        let number = self
+            .0
+            .lock()
+            .add(actor.clone(), token, min_number, waiter)?;
+        Some(HandedRequest {
             turns: self.clone(),
             number,
             outcome,
             verdict,
-        }
+        })
     }
 
     /// Waits until the request of the turn has ended. Returns `None` if this node has abandoned the
     /// turn, so it is cut off.
     pub(crate) async fn outcome(&self, number: u64) -> Option<(ActorKey, TurnOutcome)> {
         let (actor, mut outcome) = {
-            let table = self.0.lock();
-            let turn = table.by_number.get(&number)?;
-            (turn.actor.clone(), turn.outcome.subscribe())
+            let mut origin = self.0.lock();
+            let (actor, waiter) = origin.get_mut(number)?;
+            (actor.clone(), waiter.outcome.subscribe())
         };
         let outcome = outcome.wait_for(Option::is_some).await.ok()?.clone()?;
         Some((actor, outcome))
     }
 
-    /// Ends a turn. If its app has not responded yet, the caller does not wait for that any more.
+    /// Gives a turn its verdict.
     pub(crate) fn conclude(&self, number: u64, verdict: TurnVerdict) {
-        let Some(turn) = self.0.lock().by_number.remove(&number) else {
-            return;
-        };
-        if turn.outcome.borrow().is_none() {
-            turn.outcome
-                .send_replace(Some(TurnOutcome::without_response(TurnEnd::Cut)));
-            turn.cuts.cancel([turn.activation]);
+        let waiter = self.0.lock().remove(number);
+        if let Some(waiter) = waiter {
+            waiter.conclude(verdict);
         }
+    }
 
-        // The task of the turn may have ended with the node.
-        let _ = turn.verdict.send(verdict);
+    /// Handles the seal of a new owner of `range`: ends the turns that it has not inherited.
+    pub(crate) fn on_seal(&self, range: HashRange, seal: &EpochSeal) {
+        let orphans = self.0.lock().on_new_epoch(range, seal.epoch, seal.change);
+        for waiter in orphans {
+            let reason = "the turn has moved with its partition, whose next owner has failed";
+            waiter.conclude(Err(Error::Unknown(reason.into())));
+        }
     }
 
     /// Cuts all turns off, because this node cannot wait for them any longer.
     pub(crate) fn cut_all(&self) {
-        let numbers: Vec<u64> = self.0.lock().by_number.keys().copied().collect();
+        let numbers: Vec<u64> = self.0.lock().iter().map(|(number, _)| number).collect();
         for number in numbers {
             self.conclude(number, Err(Error::Cut));
         }
@@ -128,17 +124,16 @@ impl HandedTurns {
 
     /// Whether no caller depends on this node for the response of a handed turn.
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.lock().by_number.is_empty()
+        self.0.lock().iter().next().is_none()
     }
 
     /// How many turns a drain of this node waits for. One that hangs counts only for [`MAX_DRAIN`].
     pub fn awaited_count(&self) -> usize {
         let oldest = clock::monotonic().saturating_sub(MAX_DRAIN);
-        self.0
-            .lock()
-            .by_number
-            .values()
-            .filter(|turn| turn.handed_at >= oldest)
+        let origin = self.0.lock();
+        origin
+            .iter()
+            .filter(|(_, waiter)| waiter.handed_at >= oldest)
             .count()
     }
 }
@@ -178,12 +173,14 @@ impl HandedRequest {
 
 impl Drop for HandedRequest {
     fn drop(&mut self) {
-        self.turns.0.lock().by_number.remove(&self.number);
+        self.turns.0.lock().remove(self.number);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use callboard_types::{ClusterId, Epoch, PartitionId};
+
     use super::*;
 
     /// The app responds, and then the owner sends this verdict, or none. Returns what the origin
@@ -192,9 +189,16 @@ mod tests {
         let turns = HandedTurns::default();
         let request = turns.add(
             &ActorKey::new("default", "Cat", "felix"),
-            Activation(1),
+            FencingToken {
+                cluster: ClusterId(1),
+                recovery_generation: 0,
+                partition: PartitionId(0),
+                epoch: Epoch(1),
+                activation: Activation(1),
+            },
             &Arc::default(),
         );
+        let request = request.expect("there was no fail-over");
         let number = request.number();
         let responded = TurnOutcome {
             has_response: true,

@@ -112,9 +112,10 @@ impl HostMoves {
     /// then start in an app that hangs, or whose node has no time left for it.
     pub fn leave_if_withdrawn(&self, actor: &ActorKey) {
         let mut table = self.scheduler.table();
-        if self.must_leave(actor, table.mailboxes.host(actor)) {
+        if self.must_leave(actor, table.owner.mailboxes.host(actor)) {
             let effects =
                 table
+                    .owner
                     .mailboxes
                     .deactivate(clock::monotonic(), actor, EndReason::Withdrawn);
             drop(table);
@@ -127,6 +128,7 @@ impl HostMoves {
         let running: Vec<_> = {
             let table = self.scheduler.table();
             table
+                .owner
                 .mailboxes
                 .running()
                 .filter(|turn| turn.call.is_some() && self.must_leave(&turn.actor, turn.host))
@@ -183,7 +185,7 @@ impl HostMoves {
 
     fn is_current(&self, actor: &ActorKey, activation: Activation) -> bool {
         let table = self.scheduler.table();
-        table.mailboxes.is_current(actor, activation)
+        table.owner.mailboxes.is_current(actor, activation)
     }
 
     /// Waits for `drain_time`, and for a host that stops. Returns whether the activation is then
@@ -238,6 +240,7 @@ impl HostMoves {
                 let (at_rest, next) = self
                     .scheduler
                     .table()
+                    .owner
                     .mailboxes
                     .find_at_rest(from, SLOTS_PER_LOCK);
                 next_slot = next;
@@ -262,6 +265,7 @@ impl HostMoves {
                 let now = clock::monotonic();
                 let deactivate = |actor| {
                     table
+                        .owner
                         .mailboxes
                         .deactivate_at_rest(now, actor, EndReason::Moved)
                 };

@@ -1,25 +1,15 @@
-//! Runs the turns that the former owner has handed over ([`EpochHandover`](super::handover)).
+//! Follows the turns that this epoch has inherited to their ends.
 //!
-//! Such a turn is an ordinary one: it holds the actor's lock, its app reads and writes through this
+//! Such a turn is an ordinary one: it has the actor's lock, its app reads and writes through this
 //! owner, and calls of its reentrancy chain join it. Only its response goes to another node, its
-//! *origin*, which has dispatched it and has its caller. This owner queries the origin for the
-//! outcome, ends the turn, and sends back the *verdict*, whether the response may be released
-//! ([`HandedTurns`]).
-//!
-//! | who fails | what becomes of the turn |
-//! |---|---|
-//! | the origin | it is lost: its buffered writes are discarded, and its activation ends when the app has responded |
-//! | this owner | it is fenced like all turns of the epoch. The origin gets no verdict, and releases no response |
-//! | the host | the origin reports it as lost |
+//! [origin](callboard_actors_core::owner::Origin). This owner asks the origin for the outcome, ends
+//! the turn, and sends back the *verdict*, whether the response may be released.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_actors_core::fence::TokenRenewal;
-use callboard_actors_core::mailbox::{
-    DeactivationTurn, InheritedEntry, TurnEnd, TurnId, TurnStart,
-};
-use callboard_base::clock;
+use callboard_actors_core::mailbox::{TurnEnd, TurnStart};
+use callboard_actors_core::owner::{InheritedCall, TurnEnding, TurnOrigin};
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_network::node_client::LinkError;
 use callboard_proto::calls as wire;
@@ -30,12 +20,11 @@ use super::call_tracker::TrackedCall;
 use super::context::OwnerContext;
 use super::handed_turns::{HandedTurns, TurnVerdict};
 use super::host_client::HostClient;
-use super::scheduler::{StartedTurn, TurnEnding, TurnScheduler};
-use super::table::mailbox_config;
+use super::scheduler::{StartedTurn, TurnScheduler};
 use super::turn::TurnRunner;
 use super::turn_commits::GatedTurn;
 use super::writes::OwnerWrites;
-use crate::protocol::handover::{HandedTurn, TurnOrigin, TurnOutcome};
+use crate::protocol::handover::{HandedGate, TurnOutcome};
 use crate::protocol::owner_error::Error;
 use crate::protocol::{convert_handover, failure};
 
@@ -58,22 +47,6 @@ pub(super) struct InheritedTurns {
     tasks: Tasks,
 }
 
-/// A turn that has its lock in this epoch, and waits for [`InheritedTurns::resume`].
-pub(super) struct InheritedTurn {
-    pub actor: ActorKey,
-    pub host: NodeId,
-    /// The new token, which the host must get before the turn can write.
-    pub renewal: TokenRenewal,
-    start: TurnStart,
-    purpose: InheritedPurpose,
-    gated: Option<Box<GatedTurn>>,
-}
-
-enum InheritedPurpose {
-    Request(TurnOrigin, TrackedCall),
-    Deactivation(DeactivationTurn),
-}
-
 impl InheritedTurns {
     pub fn new(
         context: &OwnerContext,
@@ -94,93 +67,24 @@ impl InheritedTurns {
         }
     }
 
-    /// Gives the turn the actor's lock, and an output gate with its buffered writes.
-    ///
-    /// Returns `None` if another turn from the same hand-over has the lock already. Nothing is lost
-    /// by that: if this turn would end the activation, so does the other one.
-    pub fn inherit(&self, turn: HandedTurn) -> Option<InheritedTurn> {
-        let HandedTurn {
+    /// Opens the call's output gate with its buffered writes, and follows the call in a task of its
+    /// own.
+    pub fn spawn(self: &Arc<Self>, call: InheritedCall<HandedGate>) {
+        let InheritedCall {
             actor,
-            kind,
-            chain,
             host,
             token,
-            status,
+            start,
             origin,
             gate,
             description,
-        } = turn;
-        let config = mailbox_config(self.hosts.catalog().last_config(&actor).unwrap_or_default());
+        } = call;
+        let commits = &self.turns.commits;
+        let gated = gate.map(|gate| commits.inherit(&actor, token, host, &start, gate));
+        let tracked = self.scheduler.calls.inherit(&actor, &start, description);
 
-        let mut table = self.scheduler.table();
-        // Only a deactivation has no origin, and it is not a call.
-        let call = origin.map(|_| table.next_call());
-        let entry = InheritedEntry {
-            actor: &actor,
-            call,
-            kind,
-            chain: chain.as_ref(),
-            host,
-            status,
-            config,
-        };
-        let start = table.mailboxes.inherit(clock::monotonic(), entry).ok()?;
-        if let Some(origin) = origin {
-            table.inherited.insert(start.turn, origin);
-        }
-        let renewal = TokenRenewal {
-            from: token,
-            to: table.mailboxes.token(start.activation),
-            is_in_turn: true,
-        };
-        drop(table);
-
-        let gated = gate.map(|gate| {
-            self.turns
-                .commits
-                .inherit(&actor, renewal.to, host, &start, gate)
-        });
-        let purpose = match origin {
-            Some(origin) => InheritedPurpose::Request(
-                origin,
-                self.scheduler.calls.inherit(&actor, &start, description),
-            ),
-            None => InheritedPurpose::Deactivation(DeactivationTurn {
-                actor: actor.clone(),
-                turn: start.turn,
-                activation: start.activation,
-                host: Some(host),
-                reason: status.end_reason(),
-            }),
-        };
-        Some(InheritedTurn {
-            actor,
-            host,
-            renewal,
-            start,
-            purpose,
-            gated,
-        })
-    }
-
-    /// Follows the turn to its end, in a task of its own.
-    pub fn resume(self: &Arc<Self>, turn: InheritedTurn) {
-        let InheritedTurn {
-            actor,
-            start,
-            purpose,
-            gated,
-            ..
-        } = turn;
-        match purpose {
-            InheritedPurpose::Deactivation(deactivation) => {
-                self.scheduler.spawn_deactivation(deactivation, None)
-            }
-            InheritedPurpose::Request(origin, tracked) => {
-                let follow = self.clone().follow(actor, start, origin, tracked, gated);
-                self.tasks.spawn(TaskKind::Work, "inherited", follow);
-            }
-        }
+        let follow = self.clone().follow(actor, start, origin, tracked, gated);
+        self.tasks.spawn(TaskKind::Work, "inherited", follow);
     }
 
     /// Waits for the outcome at the origin, ends the turn, and sends the verdict back.
@@ -203,27 +107,17 @@ impl InheritedTurns {
             outcome = self.outcome(&actor, origin) => Some(outcome),
         };
 
-        let ending = started.begin_end();
-        if !self.claim_verdict(start.turn) {
-            return;
-        }
-
-        let verdict = match (outcome, ending) {
+        let verdict = match (outcome, started.begin_end_of_inherited()) {
+            (_, TurnEnding::HandedOver(())) => return,
             (Some(outcome), TurnEnding::Here(_pending)) => {
                 self.finish(&actor, started, gated, outcome).await
             }
-            (None, _) | (_, TurnEnding::HandedOver(_) | TurnEnding::EpochOver) => Err(
-                Error::Unknown("another node may own the partition by now".into()),
-            ),
+            (None, TurnEnding::Here(_)) | (_, TurnEnding::EpochOver) => Err(Error::Unknown(
+                "another node may own the partition by now".into(),
+            )),
         };
         drop(tracked);
         self.send_verdict(origin, verdict).await;
-    }
-
-    /// Takes the turn out of the inherited ones, so that this owner gives its verdict. Returns
-    /// `false` if it has been handed over again.
-    fn claim_verdict(&self, turn: TurnId) -> bool {
-        self.scheduler.table().inherited.remove(&turn).is_some()
     }
 
     async fn finish(

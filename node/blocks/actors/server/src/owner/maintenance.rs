@@ -138,9 +138,10 @@ impl OwnerMaintenance {
         let (now, wall) = clock::monotonic_and_wall();
         let may_fire = self.lease.check().is_ok() && self.clock.is_trusted(now, wall);
         let mut table = self.scheduler.table();
-        let may_fire = may_fire && !table.closing;
+        let may_fire = may_fire && !table.owner.is_stopping();
 
         let idle = table
+            .owner
             .mailboxes
             .expire_permitted(now, BATCH_SIZE, |actor_type| {
                 self.deactivations.try_permit(actor_type)
@@ -154,11 +155,15 @@ impl OwnerMaintenance {
             (Vec::new(), None)
         };
 
-        let next_idle = table.mailboxes.next_idle_deadline().unwrap_or(Instant::MAX);
+        let next_idle = table
+            .owner
+            .mailboxes
+            .next_idle_deadline()
+            .unwrap_or(Instant::MAX);
         // Idle actors that got no permit for their deactivation are not in `next_idle`, so retry
         // them soon.
         let retry_at = now.saturating_add(PERMIT_RETRY_DELAY);
-        let next_idle = if table.mailboxes.has_passed_over() {
+        let next_idle = if table.owner.mailboxes.has_passed_over() {
             next_idle.min(retry_at)
         } else {
             next_idle

@@ -4,7 +4,7 @@
 //!
 //! 1. Wait until this replica leads the partition's Raft group.
 //! 2. Claim the next epoch in the group's log.
-//! 3. Take the partition over from earlier owners ([`EpochTakeover`]).
+//! 3. Take the partition over from earlier owners ([`take_over`]).
 //! 4. Serve, until the owner lease ends. The epoch's [`OwnerState`] is then never used again: a
 //!    node that leads again later claims a new epoch.
 //!
@@ -21,6 +21,7 @@ use std::time::Duration;
 use callboard_actors_core::fence::ADOPTION_TIMEOUT;
 use callboard_actors_core::lease_wait::OwnershipChange;
 use callboard_actors_core::mailbox::MailboxCounts;
+use callboard_actors_core::owner::NoticeInbox;
 use callboard_base::clock;
 use callboard_cluster_core::clocks::LogClockLead;
 use callboard_cluster_core::placement::DrainCause;
@@ -37,10 +38,9 @@ use super::context::OwnerContext;
 use super::drain::JobPause;
 use super::services::OwnerServices;
 use super::state::OwnerState;
-use super::table::HandoverPhase;
-use super::takeover::EpochTakeover;
+use super::takeover::take_over;
 use crate::protocol::HostLeaseEnd;
-use crate::protocol::handover::{EpochSeal, HandoverNotice};
+use crate::protocol::handover::{EpochSeal, HandedGate, HandoverNotice};
 use crate::protocol::owner_error::Error;
 
 /// How long a request waits for the epoch to begin after this node has become the leader. It is
@@ -67,8 +67,7 @@ pub struct PartitionOwner {
     epoch_started: Notify,
     /// Held during a claim and during a hand-over, so that the two exclude each other.
     claim_lock: Arc<AsyncMutex<()>>,
-    /// The notice of the partition's last hand-over that this node has given or received.
-    handover: Mutex<Option<HandoverNotice>>,
+    notices: Mutex<NoticeInbox<HandedGate>>,
     /// The time until which this node tells hosts that it is handing the partition over.
     hands_over_until: Mutex<Instant>,
     /// Whether an intact replica on another node can take the partition.
@@ -99,7 +98,7 @@ impl PartitionOwner {
             state: RwLock::new(None),
             epoch_started: Notify::new(),
             claim_lock: Arc::default(),
-            handover: Mutex::new(notice),
+            notices: Mutex::new(NoticeInbox::new(notice)),
             hands_over_until: Mutex::new(Instant::ZERO),
             has_intact_replica: AtomicBool::new(false),
             retired: CancellationToken::new(),
@@ -109,12 +108,9 @@ impl PartitionOwner {
     /// Owns the partition whenever this replica leads it, until the node drops the replica or
     /// stops.
     pub(crate) async fn run_until_retired(self: Arc<Self>) {
-        let tasks = self.context.tasks.clone();
-        let retired = self.retired.clone();
         tokio::select! {
             biased;
-            () = tasks.stopping() => {}
-            () = retired.cancelled() => {}
+            () = self.context.tasks.stopping() => {}
             () = self.own_while_leading() => {}
             () = self.drain_for_splits() => {}
         }
@@ -124,15 +120,24 @@ impl PartitionOwner {
         }
     }
 
-    /// Claims and runs one epoch after another, whenever this replica leads.
+    /// Claims and runs one epoch after another, until the owner is retired.
     async fn own_while_leading(&self) {
+        while let Some(Some((lease, claiming))) = self
+            .retired
+            .run_until_cancelled(self.claim_when_leading())
+            .await
+        {
+            self.run_epoch(lease, claiming).await;
+        }
+    }
+
+    /// Waits until this replica leads, and has claimed an epoch. Returns `None` if it never will.
+    async fn claim_when_leading(&self) -> Option<(OwnerLease, OwnedMutexGuard<()>)> {
         let mut leading = self.partition.leading();
         let mut backoff = Backoff::new(INITIAL_CLAIM_BACKOFF, MAX_CLAIM_BACKOFF);
 
         loop {
-            if leading.wait_for(|leads| *leads).await.is_err() {
-                return;
-            }
+            leading.wait_for(|leads| *leads).await.ok()?;
             self.context.clock.wait_until_good().await;
             if self.partition.is_corrupt() {
                 tokio::time::sleep(CORRUPT_CLAIM_DELAY).await;
@@ -147,17 +152,14 @@ impl PartitionOwner {
             // A hand-over on another thread may have retired the owner while this task was running.
             // Another epoch would make its notice invalid, and so end the active actors.
             if self.retired.is_cancelled() {
-                return;
+                return None;
             }
             if !*leading.borrow() {
                 continue;
             }
 
             match self.claim().await {
-                Ok(lease) => {
-                    self.run_epoch(lease, claiming).await;
-                    backoff.reset();
-                }
+                Ok(lease) => return Some((lease, claiming)),
                 Err(error) => {
                     drop(claiming);
                     tracing::debug!(
@@ -175,7 +177,7 @@ impl PartitionOwner {
     /// splits.
     async fn claim(&self) -> Result<OwnerLease, ProposeError> {
         if let Some(split) = self.due_split() {
-            if let Some(notice) = self.handover.lock().clone()
+            if let Some(notice) = self.latest_notice()
                 && split.forks
             {
                 // The child partition inherits activations and turns, too.
@@ -230,26 +232,34 @@ impl PartitionOwner {
         self.partition.range(self.context.partitions.map())
     }
 
-    /// Runs one epoch, from the claim until the owner lease ends.
+    fn latest_notice(&self) -> Option<HandoverNotice> {
+        self.notices.lock().latest().cloned()
+    }
+
+    /// Runs one epoch, from the claim until the owner lease ends or the owner is retired.
     async fn run_epoch(&self, lease: OwnerLease, claiming: OwnedMutexGuard<()>) {
         let epoch = lease.epoch();
         self.context.partitions.learn(self.id());
-        let ended = {
-            let lease = lease.clone();
-            async move { lease.ended().await }
-        };
-        tokio::pin!(ended);
+        let state = Arc::new(OwnerState::new(&self.context, &self.partition, lease));
 
-        let takeover = EpochTakeover {
-            partition: &self.partition,
-            context: &self.context,
-        };
-        let state = tokio::select! {
+        tokio::select! {
             biased;
-            () = &mut ended => return self.stop_owning(epoch, OwnershipChange::Unplanned),
-            state = takeover.begin_epoch(lease, &self.handover) => state,
-        };
+            () = self.retired.cancelled() => {}
+            () = state.lease.ended() => {
+                tracing::info!(partition = %self.id(), %epoch, "no longer owns the partition");
+            }
+            () = self.take_over_and_serve(&state, claiming) => {}
+        }
+        *self.state.write() = None;
+        self.stop_owning(epoch, state.end());
+    }
 
+    /// Returns only if the node gives the partition up.
+    async fn take_over_and_serve(&self, state: &Arc<OwnerState>, claiming: OwnedMutexGuard<()>) {
+        let notice = self.notices.lock().take();
+        take_over(&self.context, &self.partition, state, notice).await;
+
+        let epoch = state.epoch();
         tracing::debug!(partition = %self.id(), %epoch, "owns the partition");
         *self.hands_over_until.lock() = Instant::ZERO;
         *self.state.write() = Some(state.clone());
@@ -258,9 +268,6 @@ impl PartitionOwner {
 
         tokio::select! {
             biased;
-            () = &mut ended => {
-                tracing::info!(partition = %self.id(), %epoch, "no longer owns the partition");
-            }
             () = self.context.clock.wait_until_off() => {
                 tracing::info!(
                     partition = %self.id(),
@@ -274,15 +281,6 @@ impl PartitionOwner {
             () = state.moves.leave_withdrawn_hosts() => {}
             () = state.services.run(&self.services) => {}
         }
-        *self.state.write() = None;
-        state.end();
-        let is_handed_over = state.scheduler.table().phase == HandoverPhase::HandedOver;
-        let change = if is_handed_over {
-            OwnershipChange::Planned
-        } else {
-            OwnershipChange::Unplanned
-        };
-        self.stop_owning(epoch, change);
     }
 
     /// Makes this node's own host refuse the tokens of `epoch`. Activations in the local app have
@@ -307,7 +305,7 @@ impl PartitionOwner {
 
     /// Keeps the notice of the former owner for the next claim of this node.
     pub fn expect_handover(&self, notice: HandoverNotice) {
-        *self.handover.lock() = Some(notice);
+        self.notices.lock().receive(notice);
     }
 
     /// Ends this node's epoch gracefully, for a next owner that needs no notice from it, such as
@@ -352,7 +350,7 @@ impl PartitionOwner {
 
         // Between two epochs, this passes on the notice that was meant for this node's own claim.
         EndedEpoch {
-            notice: self.handover.lock().clone(),
+            notice: self.latest_notice(),
             _claiming: claiming,
         }
     }
@@ -384,7 +382,10 @@ impl PartitionOwner {
         // Recorded before the response is sent, so that the host's lease never outlasts what this
         // owner remembers. A hand-over lists the hosts without a lease under the same lock, and the
         // check below fails from then on.
-        table.host_leases.record_grant(clock::monotonic(), host);
+        table
+            .owner
+            .host_leases
+            .record_grant(clock::monotonic(), host);
         table.lease_ends.insert(host, lease_end);
         drop(table);
 
@@ -484,14 +485,14 @@ impl PartitionOwner {
         if self.serving_state().is_ok() {
             return None;
         }
-        self.handover.lock().as_ref().map(|notice| notice.epoch)
+        self.notices.lock().latest().map(|notice| notice.epoch)
     }
 
     /// How many calls wait for the actors of each type, where this node owns the partition.
     pub fn waiting_by_type(&self) -> BTreeMap<Arc<str>, usize> {
         let state = self.serving_state().ok();
         state
-            .map(|state| state.scheduler.table().mailboxes.waiting_by_type())
+            .map(|state| state.scheduler.table().owner.mailboxes.waiting_by_type())
             .unwrap_or_default()
     }
 
@@ -503,14 +504,17 @@ impl PartitionOwner {
     pub fn counts(&self) -> Option<MailboxCounts> {
         self.serving_state()
             .ok()
-            .map(|state| state.scheduler.table().mailboxes.counts())
+            .map(|state| state.scheduler.table().owner.mailboxes.counts())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use callboard_actors_core::fence::WriteToken;
+    use futures_util::future::join;
+
     use super::*;
-    use crate::owner::stage_test::{Stage, with_timeout};
+    use crate::owner::stage_test::{Stage, cat, with_timeout};
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn an_owner_that_is_retired_during_its_hand_over_claims_no_further_epoch() {
@@ -520,9 +524,31 @@ mod tests {
         owner.retire();
         drop(ended);
 
-        // `run_until_retired` stops this loop only where it has to wait.
-        with_timeout(owner.own_while_leading()).await;
-        let notice = owner.handover.lock().take().expect("no epoch has taken it");
+        // `own_while_leading` stops this loop only where it has to wait.
+        assert!(with_timeout(owner.claim_when_leading()).await.is_none());
+        let notice = owner.latest_notice().expect("no epoch has taken it");
         assert_eq!(notice.epoch, stage.owner.epoch());
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_retired_owner_makes_its_own_host_refuse_its_tokens() {
+        let mut stage = Stage::open().await;
+        let mut call = stage.call("felix");
+        stage.next_app_request(&mut call).await.respond();
+        with_timeout(call).await.expect("a response");
+
+        // The next epoch adopts the activation, and is then retired.
+        let owner = stage.partition.clone();
+        with_timeout(owner.hand_over(DrainCause::OwnerMove)).await;
+        *owner.state.write() = None;
+        let write_token = || stage.context.hosts.local().write_token(&cat("felix")).0;
+        let retire = async {
+            owner.wait_for_epoch().await;
+            assert!(matches!(write_token(), WriteToken::Token(..)));
+            owner.retire();
+        };
+        with_timeout(join(owner.clone().run_until_retired(), retire)).await;
+
+        assert_eq!(write_token(), WriteToken::Sealed);
     }
 }

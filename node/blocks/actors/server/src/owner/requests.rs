@@ -310,7 +310,7 @@ impl OwnerRequests {
     fn may_be_hosted(&self, actor: &ActorKey) -> bool {
         let hosts = &self.catalog;
         hosts.is_hosted_elsewhere(actor)
-            || (hosts.hosts(self.node, actor) && !self.scheduler.table().closing)
+            || (hosts.hosts(self.node, actor) && !self.scheduler.table().owner.is_stopping())
     }
 
     /// Refuses a new reminder if the actor already has as many as it may.

@@ -5,9 +5,9 @@
 //! other calls stays the same. A deactivation is a turn, too, so no call overlaps it. This is the
 //! "turn-based access" of Dapr's "Actor runtime features".
 //!
-//! The mailboxes do no I/O: they decide under the table's lock, and return effects. The
-//! scheduler carries these out after it has released the lock. It knows neither the lease nor the
-//! log.
+//! The scheduler drives the [`Owner`](callboard_actors_core::owner::Owner): it reports events under
+//! the table's lock, and carries the effects out after it has released the lock. It knows neither
+//! the lease nor the log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,16 +15,19 @@ use std::time::Duration;
 
 use callboard_actors_core::activation::EndReason;
 use callboard_actors_core::deadlock::LiveCallId;
+use callboard_actors_core::lease_wait::OwnershipChange;
 use callboard_actors_core::mailbox::{
     CallId, DeactivationTurn, MailboxEffect, TurnAdmission, TurnEnd, TurnId, TurnKind, TurnRefusal,
     TurnStart,
 };
+use callboard_actors_core::owner::{TurnEnding, WriteRefusal};
 use callboard_base::clock;
 use callboard_base::shares::PermitShares;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_dapr::actor_config::ActorTypeConfig;
 use callboard_http::trace_context::SpanContext;
 use callboard_types::{Activation, ActorKey, FencingToken, NodeId, PartitionId};
+use callboard_util::Instant;
 use futures_util::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
@@ -34,7 +37,7 @@ use super::context::OwnerContext;
 use super::gates::ActivationGates;
 use super::handed_turns::HandedRequest;
 use super::host_client::{CloseOutcome, HostClient};
-use super::table::{HandoverPhase, OwnerTable, TurnGrant};
+use super::table::{EpochOwner, OwnerTable, TurnGrant};
 use crate::cancel_set::CancelSet;
 use crate::host::OngoingTurns;
 use crate::protocol::host_error::Error as HostError;
@@ -54,8 +57,8 @@ pub(crate) struct TurnScheduler {
     pub(crate) calls: Arc<CallTracker>,
     /// Wakes the maintenance task, because something is due earlier than it expects.
     pub(super) maintenance_wake: Notify,
-    /// Notified when a turn, a commit or a job has ended while no turns start.
-    pub(super) drained: Notify,
+    /// Notified after each event while a stop or a hand-over is under way.
+    pub(super) progress: Notify,
     /// The activations whose turns are *cut off*: the owner stops waiting for their responses.
     pub(super) cut_activations: Arc<CancelSet<Activation>>,
     /// The *output gates*, which buffer the writes of turns that commit at their end. An activation
@@ -71,7 +74,7 @@ pub(crate) struct TurnScheduler {
 impl TurnScheduler {
     pub(super) fn new(context: &OwnerContext, partition: PartitionId, table: OwnerTable) -> Self {
         // All tokens of the table have its epoch, so any activation number will do.
-        let epoch = table.mailboxes.token(Activation(0)).epoch.0;
+        let epoch = table.owner.mailboxes.token(Activation(0)).epoch.0;
         let ids = LiveCallId {
             owner: context.node.0,
             partition: partition.0,
@@ -84,7 +87,7 @@ impl TurnScheduler {
             calls: Arc::new(CallTracker::new(ids, context.hosts.catalog().clone())),
             table: Mutex::new(table),
             maintenance_wake: Notify::new(),
-            drained: Notify::new(),
+            progress: Notify::new(),
             cut_activations: Arc::default(),
             gates: ActivationGates::new(context.tasks.problems().clone()),
             max_turns: context.limits.turns,
@@ -104,13 +107,48 @@ impl TurnScheduler {
         self.table.lock()
     }
 
+    /// Reports an event to the owner, and wakes a stop or a hand-over that may be waiting for it.
+    pub(super) fn report<R>(&self, event: impl FnOnce(&mut EpochOwner) -> R) -> R {
+        self.update(|table| event(&mut table.owner))
+    }
+
+    fn update<R>(&self, event: impl FnOnce(&mut OwnerTable) -> R) -> R {
+        let mut table = self.table.lock();
+        let result = event(&mut table);
+        let is_draining = table.owner.is_draining();
+        drop(table);
+
+        if is_draining {
+            self.progress.notify_waiters();
+        }
+        result
+    }
+
+    /// Waits while the epoch lasts and `condition` holds, until `deadline` at most. The owner must be
+    /// draining.
+    pub(super) async fn wait_while(&self, deadline: Instant, condition: fn(&EpochOwner) -> bool) {
+        let must_wait = || {
+            let owner = &self.table.lock().owner;
+            !owner.is_over() && condition(owner)
+        };
+        loop {
+            let progress = self.progress.notified();
+            let remaining = deadline.saturating_since(clock::monotonic());
+            if remaining.is_zero() || !must_wait() {
+                return;
+            }
+            let _ = tokio::time::timeout(remaining, progress).await;
+        }
+    }
+
     /// Requests a turn from the actor's mailbox, and waits until it begins.
     pub(super) async fn wait_for_turn(
         self: &Arc<Self>,
         turn: &Arc<ActorTurn>,
         config: ActorTypeConfig,
     ) -> Result<(CallId, TurnStart), Error> {
-        let (admission, call, granted) = self.table.lock().admit(turn, config, self.max_turns);
+        let (admission, call, granted) =
+            self.update(|table| table.admit(turn, config, self.max_turns));
         match admission {
             TurnAdmission::Start(start) => Ok((call, start)),
             TurnAdmission::Refused(TurnRefusal::EpochOver) => {
@@ -164,10 +202,8 @@ impl TurnScheduler {
         };
 
         let (sender, granted) = oneshot::channel();
-        let (admission, effects) = {
-            let mut table = self.table.lock();
-            table.handed.remove(&previous_turn);
-            let (admission, effects) = table.mailboxes.reopen(clock::monotonic(), previous_turn);
+        let (admission, effects) = self.update(|table| {
+            let (admission, effects) = table.owner.reopen(clock::monotonic(), previous_turn);
             if matches!(admission, TurnAdmission::Queued { .. }) {
                 table.grants.insert(
                     call,
@@ -178,7 +214,7 @@ impl TurnScheduler {
                 );
             }
             (admission, effects)
-        };
+        });
         self.run_effects(effects);
 
         match admission {
@@ -193,40 +229,43 @@ impl TurnScheduler {
         }
     }
 
-    /// Begins a write of an activation that takes several steps.
+    /// Begins a write to an output gate.
     ///
     /// # Errors
     ///
     /// [`Error::NotServing`] if the partition is being handed over.
-    pub(super) fn begin_write(self: &Arc<Self>) -> Result<PendingCommit, Error> {
-        let mut table = self.table.lock();
-        if table.phase != HandoverPhase::Serving {
-            return Err(Error::NotServing(self.partition));
-        }
-        Ok(PendingCommit::register(self, &mut table))
+    pub(super) fn begin_commit(self: &Arc<Self>) -> Result<PendingCommit, Error> {
+        self.begin_write(EpochOwner::begin_commit)?;
+        Ok(PendingCommit(self.clone()))
     }
 
     /// Begins a commit that belongs to another [`PendingCommit`], and may outlast it.
     pub(super) fn continue_commit(self: &Arc<Self>) -> PendingCommit {
-        PendingCommit::register(self, &mut self.table.lock())
+        self.table.lock().owner.continue_commit();
+        PendingCommit(self.clone())
     }
 
-    /// Starts the calls that were held back.
-    pub(super) fn start_waiting_calls(self: &Arc<Self>) {
-        let effects = self.table.lock().mailboxes.resume(clock::monotonic());
-        self.run_effects(effects);
+    /// Asks the owner whether a write may begin.
+    pub(super) fn begin_write(
+        &self,
+        begin: impl FnOnce(&mut EpochOwner) -> Result<(), WriteRefusal>,
+    ) -> Result<(), Error> {
+        begin(&mut self.table.lock().owner).map_err(|refusal| match refusal {
+            WriteRefusal::Moving => Error::NotServing(self.partition),
+            WriteRefusal::Fenced => Error::Fenced,
+            WriteRefusal::Mailbox(refusal) => refusal.into(),
+        })
     }
 
-    /// Starts the held calls that `selects` accepts, in their order, if their actors are free.
+    /// Starts the waiting calls that `selects` accepts, in their order, if their actors are free.
     pub(super) fn start_selected_calls(
         self: &Arc<Self>,
         selects: impl Fn(CallId, &ActorTurn) -> bool,
     ) {
         let now = clock::monotonic();
         let mut table = self.table.lock();
-        let OwnerTable {
-            grants, mailboxes, ..
-        } = &mut *table;
+        let OwnerTable { grants, owner, .. } = &mut *table;
+        let mailboxes = &mut owner.mailboxes;
 
         let mut selected: Vec<_> = grants
             .iter()
@@ -251,7 +290,7 @@ impl TurnScheduler {
                 MailboxEffect::Deactivate(deactivation) => {
                     self.spawn_deactivation(deactivation, None)
                 }
-                MailboxEffect::Drained => self.drained.notify_waiters(),
+                MailboxEffect::Drained => self.progress.notify_waiters(),
             }
         }
     }
@@ -269,20 +308,14 @@ impl TurnScheduler {
 
     /// Ends a turn in the mailbox, and runs the effects: the next call may start.
     fn finish(self: &Arc<Self>, turn: TurnId, end: TurnEnd) {
-        let effects = {
-            let mut table = self.table.lock();
-            if table.mailboxes.is_ended() {
-                // The next owner must not wait for an outcome that will not come.
-                table.handed.remove(&turn);
-            }
-
-            let effects = table.mailboxes.finish(clock::monotonic(), turn, end);
-            let idle_deadline = table.mailboxes.next_idle_deadline();
+        let effects = self.update(|table| {
+            let effects = table.owner.finish(clock::monotonic(), turn, end);
+            let idle_deadline = table.owner.mailboxes.next_idle_deadline();
             if idle_deadline.is_some_and(|deadline| deadline < table.next_wakes.idle) {
                 self.maintenance_wake.notify_one();
             }
             effects
-        };
+        });
 
         if !effects.is_empty() {
             self.run_effects(effects);
@@ -314,7 +347,7 @@ impl TurnScheduler {
             );
             let span = tracked.mark_running(host);
 
-            let token = scheduler.table.lock().mailboxes.token(activation);
+            let token = scheduler.table.lock().owner.mailboxes.token(activation);
             tracing::debug!(%actor, ?reason, "deactivate");
             if let Some(host) = host {
                 let ongoing = if reason.is_move() {
@@ -353,13 +386,10 @@ impl TurnScheduler {
             .await
             == CloseOutcome::Unresponsive
         {
-            let expires_at = self.table.lock().host_leases.lease_expires_at(host);
+            let expires_at = self.table.lock().owner.host_leases.lease_expires_at(host);
             let wait = expires_at.saturating_since(clock::monotonic());
             if wait.is_zero() || self.is_over() {
-                self.table
-                    .lock()
-                    .host_leases
-                    .leave_behind(host, token.activation);
+                self.report(|owner| owner.host_leases.leave_behind(host, token.activation));
                 return;
             }
             tokio::time::sleep(wait.min(DEACTIVATE_RETRY_DELAY)).await;
@@ -380,6 +410,7 @@ impl TurnScheduler {
             let (selected, continue_at) = self
                 .table
                 .lock()
+                .owner
                 .mailboxes
                 .find_matching((from, SLOTS_PER_LOCK), &selects);
             next_slot = continue_at;
@@ -416,7 +447,7 @@ impl TurnScheduler {
                 permit = self.deactivations.permit(&actor_type) => permit,
             };
 
-            let (deactivation, _next_slot) = self.table.lock().mailboxes.end_next(
+            let (deactivation, _next_slot) = self.table.lock().owner.mailboxes.end_next(
                 clock::monotonic(),
                 reason,
                 (slot, 1),
@@ -433,7 +464,7 @@ impl TurnScheduler {
     pub(super) fn needs_eviction(&self, response: &Result<BoxedResponse, HostError>) -> bool {
         match response {
             Ok(response) if response.extensions().get::<CrowdedHost>().is_some() => true,
-            Ok(_) => self.table.lock().mailboxes.is_crowded(),
+            Ok(_) => self.table.lock().owner.mailboxes.is_crowded(),
             Err(error) => matches!(error, HostError::Full),
         }
     }
@@ -445,6 +476,7 @@ impl TurnScheduler {
             let evicted = self
                 .table
                 .lock()
+                .owner
                 .mailboxes
                 .evict_one(clock::monotonic(), host);
             if let Some(deactivation) = evicted {
@@ -457,6 +489,7 @@ impl TurnScheduler {
     pub fn running_actor(&self) -> Option<ActorKey> {
         self.table
             .lock()
+            .owner
             .mailboxes
             .running()
             .find_map(|entry| entry.call.map(|_| entry.actor))
@@ -466,6 +499,7 @@ impl TurnScheduler {
     pub(super) fn has_activation(&self, actor: &ActorKey) -> bool {
         self.table
             .lock()
+            .owner
             .mailboxes
             .activation_number(actor)
             .is_some()
@@ -473,20 +507,18 @@ impl TurnScheduler {
 
     /// Whether this epoch has ended.
     pub(super) fn is_over(&self) -> bool {
-        self.table.lock().mailboxes.is_ended()
+        self.table.lock().owner.is_over()
     }
 
     /// Ends the epoch. Waiting calls return to the router, which looks for the next owner. What
     /// running turns still do has no effect, unless they were handed over.
-    pub(super) fn end(&self) {
-        let mut table = self.table.lock();
-        table.mailboxes.end_all();
-        table.grants.clear();
-        drop(table);
-
+    pub(super) fn end(&self) -> OwnershipChange {
+        let change = self.update(|table| {
+            table.grants.clear();
+            table.owner.end()
+        });
         self.gates.end();
-        // A hand-over may be waiting for these turns, and it blocks the next claim.
-        self.drained.notify_waiters();
+        change
     }
 }
 
@@ -502,13 +534,13 @@ struct QueuedTurn<'a> {
 impl Drop for QueuedTurn<'_> {
     fn drop(&mut self) {
         if !self.has_left_queue {
-            let effects = {
-                let mut table = self.scheduler.table.lock();
+            let effects = self.scheduler.update(|table| {
                 table.grants.remove(&self.call);
                 table
+                    .owner
                     .mailboxes
                     .cancel(clock::monotonic(), self.actor, self.call)
-            };
+            });
             self.scheduler.run_effects(effects);
         }
     }
@@ -521,49 +553,40 @@ pub(super) struct StartedTurn {
     turn: Option<TurnId>,
 }
 
-/// Which owner is responsible for ending a turn whose request has finished.
-pub(super) enum TurnEnding {
-    /// This owner. No hand-over takes the turn while the guard exists.
-    Here(PendingCommit),
-    /// The owner that has inherited it.
-    HandedOver(HandedRequest),
-    /// No owner: the epoch is over, and the turn was not handed over.
-    EpochOver,
-}
-
-/// A guard for a write, or the end of a turn, that takes several steps. A handover waits until it
-/// is dropped.
+/// A guard for a commit in flight: a write to an output gate, or the end of a turn. A hand-over
+/// waits until it is dropped.
 pub(super) struct PendingCommit(Arc<TurnScheduler>);
-
-impl PendingCommit {
-    fn register(scheduler: &Arc<TurnScheduler>, table: &mut OwnerTable) -> Self {
-        table.pending_commits += 1;
-        Self(scheduler.clone())
-    }
-}
 
 impl Drop for PendingCommit {
     fn drop(&mut self) {
-        let scheduler = &self.0;
-        let mut table = scheduler.table.lock();
-        table.pending_commits -= 1;
-        if !table.mailboxes.is_open() {
-            scheduler.drained.notify_waiters();
-        }
+        self.0.report(EpochOwner::end_commit);
     }
 }
 
 impl StartedTurn {
-    /// Decides which owner ends this turn.
-    ///
-    /// Only one owner may end a turn, so this is decided under the table's lock, as is a handover.
-    pub fn begin_end(&self) -> TurnEnding {
-        let mut table = self.scheduler.table.lock();
-        if !table.mailboxes.is_ended() {
-            return TurnEnding::Here(PendingCommit::register(&self.scheduler, &mut table));
+    /// Asks who ends this turn, which this epoch has dispatched.
+    pub fn begin_end(&self) -> TurnEnding<PendingCommit, HandedRequest> {
+        self.ask(EpochOwner::begin_end)
+    }
+
+    /// Asks who ends this turn, which this epoch has inherited.
+    pub fn begin_end_of_inherited(&self) -> TurnEnding<PendingCommit, ()> {
+        self.ask(EpochOwner::begin_end_of_inherited)
+    }
+
+    fn ask<R>(
+        &self,
+        event: impl FnOnce(&mut EpochOwner, TurnId) -> TurnEnding<(), R>,
+    ) -> TurnEnding<PendingCommit, R> {
+        let Some(turn) = self.turn else {
+            return TurnEnding::EpochOver;
+        };
+        let ending = event(&mut self.scheduler.table.lock().owner, turn);
+        match ending {
+            TurnEnding::Here(()) => TurnEnding::Here(PendingCommit(self.scheduler.clone())),
+            TurnEnding::HandedOver(request) => TurnEnding::HandedOver(request),
+            TurnEnding::EpochOver => TurnEnding::EpochOver,
         }
-        let handed = self.turn.and_then(|turn| table.handed.remove(&turn));
-        handed.map_or(TurnEnding::EpochOver, TurnEnding::HandedOver)
     }
 
     /// Ends the turn, so that the actor's next call may start.

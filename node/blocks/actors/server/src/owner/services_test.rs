@@ -199,7 +199,8 @@ async fn a_hand_over_waits_for_the_work_of_a_service_and_lets_none_begin() {
         .expect("the work may still commit");
     drop(work);
     with_timeout(quiesced).await;
-    stage.owner.scheduler.start_waiting_calls();
+    let scheduler = &stage.owner.scheduler;
+    scheduler.report(|owner| owner.resume(clock::monotonic()));
     with_timeout(epoch.wait_until_accepting_work()).await;
     drop(epoch);
     stage.end().await;

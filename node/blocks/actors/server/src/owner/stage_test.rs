@@ -349,7 +349,7 @@ impl Stage {
         let mut lines = Vec::new();
         let scheduler = self.owner.scheduler.clone();
         let responding = async {
-            while scheduler.table().mailboxes.running().next().is_some() {
+            while scheduler.table().owner.mailboxes.running().next().is_some() {
                 if let Ok(request) = self.app_requests.try_recv() {
                     lines.push(request.line.clone());
                     request.respond();

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use callboard_actors_core::fence::HostLeases;
+use callboard_actors_core::lease_wait::OwnershipChange;
 use callboard_actors_core::mailbox::ActivationSummary;
 use callboard_machine::partition::StoredReminder;
 use callboard_raft::{DueCursor, DueReminder, OwnerLease, PartitionReplica};
@@ -51,10 +51,9 @@ impl OwnerState {
         context: &OwnerContext,
         partition: &PartitionReplica,
         lease: OwnerLease,
-        host_leases: HostLeases,
     ) -> Self {
         let range = partition.range(context.partitions.map());
-        let table = OwnerTable::new(context, partition.id(), lease.epoch(), host_leases);
+        let table = OwnerTable::new(context, partition.id(), lease.epoch());
         let scheduler = Arc::new(TurnScheduler::new(context, partition.id(), table));
 
         let reads = OwnerReads::new(partition.clone(), lease.clone(), context.reads);
@@ -191,11 +190,11 @@ impl OwnerState {
 
     /// How many actors of the partition are active.
     pub(crate) fn active_count(&self) -> usize {
-        self.scheduler.table().mailboxes.counts().activations
+        self.scheduler.table().owner.mailboxes.counts().activations
     }
 
     pub(crate) fn activation(&self, actor: &ActorKey) -> Option<ActivationSummary> {
-        self.scheduler.table().mailboxes.activation(actor)
+        self.scheduler.table().owner.mailboxes.activation(actor)
     }
 
     /// Returns the matching activations in a range of mailbox slots, given as its start and its
@@ -207,6 +206,7 @@ impl OwnerState {
     ) -> (Vec<(usize, ActivationSummary)>, Option<usize>) {
         self.scheduler
             .table()
+            .owner
             .mailboxes
             .activations_from(slots, filter)
     }
@@ -232,10 +232,12 @@ impl OwnerState {
         OwnerDrain::quiesce_all(&drains, next_owner, deadline).await
     }
 
-    /// Ends the epoch, and wakes every task that waits for one of its turns or writes.
-    pub(super) fn end(&self) {
-        self.scheduler.end();
+    /// Ends the epoch, and wakes every task that waits for one of its turns or writes. Returns
+    /// whether it was handed over.
+    pub(super) fn end(&self) -> OwnershipChange {
+        let change = self.scheduler.end();
         self.writes.notify_epoch_ended();
         self.services.end();
+        change
     }
 }

@@ -62,7 +62,7 @@ impl StateCarrier {
 
         let lease = {
             let mut table = self.scheduler.table();
-            let should_carry = table.mailboxes.carry_plan(start.turn)?.begin_turn();
+            let should_carry = table.owner.mailboxes.carry_plan(start.turn)?.begin_turn();
             if !should_carry {
                 return None;
             }
@@ -99,7 +99,13 @@ impl StateCarrier {
     }
 
     fn change_plan(&self, start: &TurnStart, change: fn(&mut CarryPlan)) {
-        if let Some(plan) = self.scheduler.table().mailboxes.carry_plan(start.turn) {
+        if let Some(plan) = self
+            .scheduler
+            .table()
+            .owner
+            .mailboxes
+            .carry_plan(start.turn)
+        {
             change(plan);
         }
     }

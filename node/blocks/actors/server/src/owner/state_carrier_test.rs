@@ -259,6 +259,7 @@ async fn the_rows_include_what_the_gate_holds_of_earlier_turns() {
         .owner
         .scheduler
         .table()
+        .owner
         .mailboxes
         .token(start.activation);
     let gate = stage

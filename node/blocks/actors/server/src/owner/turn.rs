@@ -1,4 +1,5 @@
-//! Runs one turn of an actor: admission, dispatch, end.
+//! Runs one turn of an actor. From top to bottom: the call is accepted and waits for the actor's lock,
+//! gets a host, is dispatched there, and ends.
 //!
 //! A turn that has started continues if its caller leaves. It ends when the app has responded or is
 //! gone; only then can the actor's next turn begin.
@@ -7,47 +8,41 @@
 //! app, and before the response is released. If the partition is handed over meanwhile, the next
 //! owner ends the turn and makes the last check ([`TurnRunner::end_turn`]).
 //!
-//! A turn is *gated* if an output gate holds its writes back, so that they commit together at its
+//! A turn is *gated* if an output gate buffers its writes, so that they commit together at its
 //! end (`turn_commits`). It is *cut* off when the node stops waiting for the app.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use callboard_actors_core::mailbox::{
-    CallId, RequestKind, TurnEnd, TurnKind, TurnRefusal, TurnStart,
-};
+use callboard_actors_core::mailbox::{CallId, RequestKind, TurnEnd, TurnRefusal, TurnStart};
+use callboard_actors_core::owner::TurnEnding;
 use callboard_app::Error as AppError;
-use callboard_app::call::{API_CALL, AppCall};
+use callboard_app::call::API_CALL;
 use callboard_app::caller::body_origin;
-use callboard_base::clock;
 use callboard_base::held::HeldMemory;
 use callboard_base::problems::Problem;
 use callboard_base::shares::{FairPermit, FairShares};
-use callboard_base::tasks::{TaskKind, Tasks, pin_in_place};
+use callboard_base::tasks::{Tasks, pin_in_place};
 use callboard_dapr::actor_config::ActorTypeConfig;
 use callboard_machine::partition::CommandRejection;
 use callboard_machine::partition::idempotency::KeyRefusal;
 use callboard_raft::OwnerLease;
 use callboard_resources::executor::CallTimeout;
-use callboard_types::{ActorKey, NodeId};
-use callboard_util::Instant;
-use http::{HeaderMap, Uri};
-use tokio::sync::oneshot;
+use callboard_types::NodeId;
 
 use super::context::OwnerContext;
 use super::drain::OwnerDrain;
 use super::host_client::HostClient;
 use super::host_moves::HostMoves;
-use super::scheduler::{StartedTurn, TurnEnding, TurnScheduler};
+use super::scheduler::{StartedTurn, TurnScheduler};
 use super::state_carrier::StateCarrier;
 use super::turn_commits::{GatedTurn, TurnCommits, is_success};
 use super::turn_gate::TurnGate;
 use super::turn_keys;
 use super::turn_record::TurnRecord;
-use super::writes::{LEASE_CONFIRM_TIMEOUT, OwnerWrites, StateWrite};
-use crate::host::{OngoingTurns, TurnDispatch};
+use super::writes::{LEASE_CONFIRM_TIMEOUT, OwnerWrites};
+use crate::host::TurnDispatch;
 use crate::problems::TURNS_CUT;
 use crate::protocol::handover::TurnOutcome;
 use crate::protocol::host_error::Error as HostError;
@@ -62,16 +57,16 @@ const REENTRANT_EVENT: &str = "a reentrant actor type cannot commit an event tog
 /// Runs the turns of one epoch.
 pub(super) struct TurnRunner {
     lease: Arc<OwnerLease>,
-    scheduler: Arc<TurnScheduler>,
+    pub scheduler: Arc<TurnScheduler>,
     drain: Arc<OwnerDrain>,
     moves: HostMoves,
-    writes: Arc<OwnerWrites>,
+    pub writes: Arc<OwnerWrites>,
     pub commits: Arc<TurnCommits>,
     carrier: StateCarrier,
     /// The permits for turns that wait or run, by actor type.
     permits: Arc<FairShares>,
-    hosts: HostClient,
-    tasks: Tasks,
+    pub hosts: HostClient,
+    pub tasks: Tasks,
 }
 
 impl TurnRunner {
@@ -288,116 +283,39 @@ impl TurnRunner {
         }
     }
 
-    /// Ends a turn whose request has ended, at the owner that has its lock by now. Returns the
-    /// result for the caller.
-    async fn end_turn(
+    /// Returns the host of the turn's activation, choosing one if the activation is new.
+    fn choose_host(
         &self,
         turn: &ActorTurn,
-        started: StartedTurn,
-        mut gated: Option<Box<GatedTurn>>,
-        end: TurnEnd,
-        result: Result<BoxedResponse, Error>,
-    ) -> Result<BoxedResponse, Error> {
-        let ungated = TurnOutcome {
-            has_response: result.is_ok(),
-            ..TurnOutcome::without_response(end)
-        };
-        let (mut result, mut outcome) = match &mut gated {
-            Some(gated) => gated.conclude(end, result),
-            None => (result, ungated),
-        };
-        let has_response = outcome.has_response;
-
-        let verdict = match started.begin_end() {
-            TurnEnding::Here(pending) => {
-                let finished = self.finish(started, gated, outcome).await;
-                // A hand-over must wait until the firing is committed, or the next owner would
-                // repeat it.
-                if let Ok(response) = &mut result
-                    && turn.fired_op.is_some()
-                {
-                    response.extensions_mut().insert(Arc::new(pending));
-                }
-                finished
-            }
-            TurnEnding::HandedOver(request) => {
-                let has_succeeded = result.as_deref().is_ok_and(is_success);
-                outcome.after_turn = if has_succeeded {
-                    turn.fired_op.clone()
-                } else {
-                    None
-                };
-                Box::pin(request.end(outcome)).await
-            }
-            TurnEnding::EpochOver if end == TurnEnd::NotDispatched => {
-                Err(Error::NotServing(self.scheduler.partition()))
-            }
-            TurnEnding::EpochOver => Err(Error::Unknown(
-                "another node may own the partition by now".into(),
-            )),
-        };
-
-        if has_response {
-            verdict?;
+        start: &TurnStart,
+        avoided: &[NodeId],
+    ) -> Option<NodeId> {
+        if let Some(host) = start.host {
+            return Some(host);
         }
-        result
+
+        let last_host = turn.last_host.filter(|host| !avoided.contains(host));
+        let host = self
+            .hosts
+            .catalog()
+            .choose_except(&turn.actor, avoided)
+            .or(last_host)?;
+        let mut table = self.scheduler.table();
+        table.owner.mailboxes.assign_host(start.turn, host);
+        if !avoided.is_empty() {
+            table.owner.mailboxes.pin_to_host(start.turn);
+        }
+        Some(host)
     }
 
-    /// Ends a turn at this owner. `Ok` means that its response may be released: only an owner may
-    /// decide that, because a later owner may have run turns that this one does not know of.
-    ///
-    /// The caller holds a [`PendingCommit`](super::scheduler::PendingCommit).
-    pub async fn finish(
-        &self,
-        started: StartedTurn,
-        gated: Option<Box<GatedTurn>>,
-        outcome: TurnOutcome,
-    ) -> Result<(), Error> {
-        if let Some(gated) = gated {
-            return Box::pin(gated.finish(started, outcome)).await;
-        }
-
-        let is_withheld = outcome.has_response
-            && self
-                .lease
-                .wait_until_valid(LEASE_CONFIRM_TIMEOUT)
-                .await
-                .is_err();
-        started.finish(outcome.end);
-        if is_withheld {
-            return Err(Error::Unknown(
-                "another node may own the partition by now".into(),
-            ));
-        }
-        if outcome.has_response && outcome.held_writes.is_some() {
-            // An inherited turn whose gate had failed before the hand-over.
-            return Err(Error::Unknown(
-                "the commit of the actor's last turns has failed".into(),
-            ));
-        }
-        Ok(())
-    }
-
-    /// Logs a turn that was cut off, and records a problem if it was a call. Reminders, timers and
-    /// events are not recorded, because they are delivered again.
-    fn report_cut(&self, turn: &ActorTurn) {
-        tracing::info!(actor = %turn.actor, "a turn is cut off: it has outlasted its drain time, \
-             or the stop of its app or a node");
-
-        if turn.kind == RequestKind::Call && turn.event.is_none() {
-            let actor_type = &*turn.actor.actor_type;
-            let summary = format!(
-                "turns of {actor_type} were cut off, so their calls may have taken effect only \
-                 in part; the last was of {actor_type}/{}",
-                turn.actor.actor_id
-            );
-            let advice = "let apps and nodes that stop wait longer, and check \
-                          drainOngoingCallTimeout and drainRebalancedActors";
-            self.tasks.problems().record(
-                Problem::new(TURNS_CUT, summary, advice).with_subject(actor_type),
-                1,
-            );
-        }
+    /// Whether the turn opens an activation that another host, which has not refused it, could take.
+    fn has_other_host(&self, turn: &ActorTurn, start: &TurnStart, avoided: &[NodeId]) -> bool {
+        let Some(host) = start.host.filter(|_| start.opens) else {
+            return false;
+        };
+        let tried = [avoided, &[host]].concat();
+        let hosts = self.hosts.catalog();
+        hosts.choose_except(&turn.actor, &tried).is_some()
     }
 
     /// Sends the turn's request to the host once.
@@ -436,7 +354,7 @@ impl TurnRunner {
         let Some(host) = start.host else {
             return (Err(Error::NoHost), not_dispatched);
         };
-        let Some(token) = self.scheduler.table().mailboxes.dispatch(start.turn) else {
+        let Some(token) = self.scheduler.table().owner.mailboxes.dispatch(start.turn) else {
             return (
                 Err(Error::NotServing(self.scheduler.partition())),
                 not_dispatched,
@@ -534,132 +452,117 @@ impl TurnRunner {
         }
     }
 
-    /// Whether the turn opens an activation that another host, which has not refused it, could take.
-    fn has_other_host(&self, turn: &ActorTurn, start: &TurnStart, avoided: &[NodeId]) -> bool {
-        let Some(host) = start.host.filter(|_| start.opens) else {
-            return false;
-        };
-        let tried = [avoided, &[host]].concat();
-        let hosts = self.hosts.catalog();
-        hosts.choose_except(&turn.actor, &tried).is_some()
-    }
-
-    /// Returns the host of the turn's activation, choosing one if the activation is new.
-    fn choose_host(
+    /// Ends a turn whose request has ended, at the owner that has its lock by now. Returns the
+    /// result for the caller.
+    async fn end_turn(
         &self,
         turn: &ActorTurn,
-        start: &TurnStart,
-        avoided: &[NodeId],
-    ) -> Option<NodeId> {
-        if let Some(host) = start.host {
-            return Some(host);
-        }
+        started: StartedTurn,
+        mut gated: Option<Box<GatedTurn>>,
+        end: TurnEnd,
+        result: Result<BoxedResponse, Error>,
+    ) -> Result<BoxedResponse, Error> {
+        let ungated = TurnOutcome {
+            has_response: result.is_ok(),
+            ..TurnOutcome::without_response(end)
+        };
+        let (mut result, mut outcome) = match &mut gated {
+            Some(gated) => gated.conclude(end, result),
+            None => (result, ungated),
+        };
+        let has_response = outcome.has_response;
 
-        let last_host = turn.last_host.filter(|host| !avoided.contains(host));
-        let host = self
-            .hosts
-            .catalog()
-            .choose_except(&turn.actor, avoided)
-            .or(last_host)?;
-        let mut table = self.scheduler.table();
-        table.mailboxes.assign_host(start.turn, host);
-        if !avoided.is_empty() {
-            table.mailboxes.pin_to_host(start.turn);
-        }
-        Some(host)
-    }
-
-    /// Commits a write that comes from outside the app in a turn of its own, after the actor's
-    /// instance has been removed from the app. `write` is called in that turn. The write continues
-    /// if the caller leaves.
-    pub async fn write_exclusively(
-        &self,
-        actor: &ActorKey,
-        deadline: Instant,
-        write: impl FnOnce() -> StateWrite + Send + 'static,
-    ) -> Result<(), Error> {
-        let writes = self.writes.clone();
-        let target = actor.clone();
-        let commit = async move { writes.commit(&target, write()).await };
-        self.run_exclusive_turn(RequestKind::Exclusive, actor, deadline, commit)
-            .await
-    }
-
-    /// Starts a turn for a write from outside the app, if the actor has no activation and gets the
-    /// turn at once. No activation begins until the turn is finished or dropped.
-    pub async fn try_turn_if_inactive(&self, actor: &ActorKey) -> Option<StartedTurn> {
-        if self.scheduler.has_activation(actor) {
-            return None;
-        }
-
-        let turn = turn_without_call(RequestKind::Exclusive, actor, clock::monotonic());
-        let config = self.hosts.catalog().type_config(actor).unwrap_or_default();
-        let (_call, start) = self.scheduler.wait_for_turn(&turn, config).await.ok()?;
-        let started = self.scheduler.guard_turn(start.turn);
-        if !start.opens {
-            // A call has activated the actor since the first check.
-            started.finish(TurnEnd::NotDispatched);
-            return None;
-        }
-        Some(started)
-    }
-
-    /// Runs `commit` in a turn of its own, after the actor's instance has been removed from the
-    /// app. `kind` says whether the write waits for a running turn.
-    pub async fn run_exclusive_turn(
-        &self,
-        kind: RequestKind,
-        actor: &ActorKey,
-        deadline: Instant,
-        commit: impl Future<Output = Result<(), Error>> + Send + 'static,
-    ) -> Result<(), Error> {
-        let turn = turn_without_call(kind, actor, deadline);
-        let config = self.hosts.catalog().type_config(actor).unwrap_or_default();
-        let (_call, start) = self.scheduler.wait_for_turn(&turn, config).await?;
-
-        let (reply, response) = oneshot::channel();
-        let scheduler = self.scheduler.clone();
-        let writes = self.writes.clone();
-        let actor = actor.clone();
-        self.tasks.spawn(TaskKind::Work, "exclusive", async move {
-            let started = scheduler.guard_turn(start.turn);
-            let tracked = scheduler.calls.track(
-                &actor,
-                TurnKind::Exclusive,
-                None,
-                clock::monotonic_and_wall(),
-            );
-            let span = tracked.mark_running(start.host);
-
-            if !start.opens
-                && let Some(host) = start.host
-            {
-                let token = scheduler.table().mailboxes.token(start.activation);
-                scheduler
-                    .deactivate_at_host(host, &actor, token, OngoingTurns::Finish, span)
-                    .await;
-                writes.end_writes(&actor, start.activation).await;
+        let verdict = match started.begin_end() {
+            TurnEnding::Here(pending) => {
+                let finished = self.finish(started, gated, outcome).await;
+                // A hand-over must wait until the firing is committed, or the next owner would
+                // repeat it.
+                if let Ok(response) = &mut result
+                    && turn.fired_op.is_some()
+                {
+                    response.extensions_mut().insert(Arc::new(pending));
+                }
+                finished
             }
+            TurnEnding::HandedOver(request) => {
+                let has_succeeded = result.as_deref().is_ok_and(is_success);
+                outcome.after_turn = if has_succeeded {
+                    turn.fired_op.clone()
+                } else {
+                    None
+                };
+                Box::pin(request.end(outcome)).await
+            }
+            TurnEnding::EpochOver if end == TurnEnd::NotDispatched => {
+                Err(Error::NotServing(self.scheduler.partition()))
+            }
+            TurnEnding::EpochOver => Err(Error::Unknown(
+                "another node may own the partition by now".into(),
+            )),
+        };
 
-            let result = commit.await;
-            started.finish(TurnEnd::Done);
-            let _ = reply.send(result);
-        });
-
-        response
-            .await
-            .unwrap_or(Err(Error::Unknown("the turn's task has ended".into())))
+        if has_response {
+            verdict?;
+        }
+        result
     }
-}
 
-/// Creates a turn that sends nothing to the app.
-fn turn_without_call(kind: RequestKind, actor: &ActorKey, deadline: Instant) -> Arc<ActorTurn> {
-    let call = AppCall {
-        uri: Uri::default(),
-        headers: HeaderMap::new(),
-        body: Bytes::new(),
-    };
-    Arc::new(ActorTurn::new(kind, actor.clone(), call, deadline))
+    /// Ends a turn at this owner. `Ok` means that its response may be released: only an owner may
+    /// decide that, because a later owner may have run turns that this one does not know of.
+    ///
+    /// The caller has a [`PendingCommit`](super::scheduler::PendingCommit).
+    pub async fn finish(
+        &self,
+        started: StartedTurn,
+        gated: Option<Box<GatedTurn>>,
+        outcome: TurnOutcome,
+    ) -> Result<(), Error> {
+        if let Some(gated) = gated {
+            return Box::pin(gated.finish(started, outcome)).await;
+        }
+
+        let is_withheld = outcome.has_response
+            && self
+                .lease
+                .wait_until_valid(LEASE_CONFIRM_TIMEOUT)
+                .await
+                .is_err();
+        started.finish(outcome.end);
+        if is_withheld {
+            return Err(Error::Unknown(
+                "another node may own the partition by now".into(),
+            ));
+        }
+        if outcome.has_response && outcome.held_writes.is_some() {
+            // An inherited turn whose gate had failed before the hand-over.
+            return Err(Error::Unknown(
+                "the commit of the actor's last turns has failed".into(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Logs a turn that was cut off, and records a problem if it was a call. Reminders, timers and
+    /// events are not recorded, because they are delivered again.
+    fn report_cut(&self, turn: &ActorTurn) {
+        tracing::info!(actor = %turn.actor, "a turn is cut off: it has outlasted its drain time, \
+             or the stop of its app or a node");
+
+        if turn.kind == RequestKind::Call && turn.event.is_none() {
+            let actor_type = &*turn.actor.actor_type;
+            let summary = format!(
+                "turns of {actor_type} were cut off, so their calls may have taken effect only \
+                 in part; the last was of {actor_type}/{}",
+                turn.actor.actor_id
+            );
+            let advice = "let apps and nodes that stop wait longer, and check \
+                          drainOngoingCallTimeout and drainRebalancedActors";
+            self.tasks.problems().record(
+                Problem::new(TURNS_CUT, summary, advice).with_subject(actor_type),
+                1,
+            );
+        }
+    }
 }
 
 /// A guard that exists while a caller waits. After the caller has left, the body still counts as

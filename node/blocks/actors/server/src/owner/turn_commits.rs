@@ -141,7 +141,12 @@ impl TurnCommits {
                 let Some(scope) = self.scope_for(turn, host) else {
                     return Ok(None);
                 };
-                let token = self.scheduler.table().mailboxes.token(start.activation);
+                let token = self
+                    .scheduler
+                    .table()
+                    .owner
+                    .mailboxes
+                    .token(start.activation);
                 gates.open(actor, token, host, scope)
             }
         };
@@ -310,7 +315,7 @@ impl TurnCommits {
         };
 
         self.lease.check()?;
-        let _pending = self.scheduler.begin_write()?;
+        let _pending = self.scheduler.begin_commit()?;
         let mut batch = self.build_batch(&gate, &write).await;
 
         // A write that is not certainly the turn's own may come from another client. Commit an
@@ -538,12 +543,13 @@ impl TurnCommits {
     fn end_activation(&self, gate: &ActivationGate) {
         let (actor, activation) = (&gate.actor, gate.token.activation);
         let mut table = self.scheduler.table();
-        if table.mailboxes.is_current(actor, activation) {
-            table.mailboxes.close_writes(actor, activation);
-            let effects =
-                table
-                    .mailboxes
-                    .deactivate(clock::monotonic(), actor, EndReason::WriteUnknown);
+        if table.owner.mailboxes.is_current(actor, activation) {
+            table.owner.mailboxes.close_writes(actor, activation);
+            let effects = table.owner.mailboxes.deactivate(
+                clock::monotonic(),
+                actor,
+                EndReason::WriteUnknown,
+            );
             drop(table);
             self.scheduler.run_effects(effects);
         }

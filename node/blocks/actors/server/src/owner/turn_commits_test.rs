@@ -20,7 +20,13 @@ use crate::protocol::{ActorRequest, WriteAuthor};
 fn write(stage: &Stage, op: ActorOp) -> impl Future<Output = Result<(), Error>> + use<> {
     let (owner, token) = (
         stage.owner.clone(),
-        stage.owner.scheduler.table().mailboxes.token(Activation(1)),
+        stage
+            .owner
+            .scheduler
+            .table()
+            .owner
+            .mailboxes
+            .token(Activation(1)),
     );
     let author = Some(WriteAuthor {
         token,
@@ -316,7 +322,13 @@ async fn an_answer_is_not_released_if_the_lease_has_ended_during_its_commit() {
 async fn a_host_with_the_flag_refuses_a_turn_without_a_gate() {
     let mut stage = Stage::open_committing().await;
     let turn = TurnDispatch {
-        token: stage.owner.scheduler.table().mailboxes.token(Activation(1)),
+        token: stage
+            .owner
+            .scheduler
+            .table()
+            .owner
+            .mailboxes
+            .token(Activation(1)),
         opens: true,
         chain: None,
         idle_deadline: clock::monotonic(),

@@ -44,12 +44,13 @@ pub(super) async fn write(stage: &Stage, op: ActorOp) -> Result<(), Error> {
     let token = {
         let table = stage.owner.scheduler.table();
         let activation = table
+            .owner
             .mailboxes
             .running()
             .next()
             .expect("a turn runs")
             .activation;
-        table.mailboxes.token(activation)
+        table.owner.mailboxes.token(activation)
     };
     let author = Some(WriteAuthor {
         token,

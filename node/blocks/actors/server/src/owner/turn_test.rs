@@ -132,6 +132,7 @@ fn opening(stage: &Stage, activation: u64) -> TurnDispatch {
             .owner
             .scheduler
             .table()
+            .owner
             .mailboxes
             .token(Activation(activation)),
         opens: true,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_actors_core::mailbox::{TurnEnd, WriteOutcome};
+use callboard_actors_core::owner::WriteRefusal;
 use callboard_base::clock;
 use callboard_base::tasks::{Tasks, pin_in_place};
 use callboard_cluster_core::clocks::LogClockLead;
@@ -19,13 +20,13 @@ use callboard_machine::partition::{
 };
 use callboard_os::disk_space::{DiskMonitor, TopicPressure};
 use callboard_raft::{OwnerLease, PartitionReplica, ProposeError};
-use callboard_types::{Activation, ActorKey, FencingToken, GroupId, ShardKey, Timestamp};
+use callboard_types::{Activation, ActorKey, GroupId, ShardKey, Timestamp};
 use callboard_util::wall_clock::JUMP_QUARANTINE;
 use tokio::sync::Notify;
 
 use super::context::OwnerContext;
 use super::scheduler::{StartedTurn, TurnScheduler};
-use super::table::HandoverPhase;
+use super::table::EpochOwner;
 use crate::protocol::WriteAuthor;
 use crate::protocol::load::{LoadedActor, PartitionLoad};
 use crate::protocol::owner_error::Error;
@@ -220,36 +221,18 @@ impl OwnerWrites {
     ) -> Result<(), Error> {
         let announced = write
             .author
-            .map(|author| self.announce(actor, author.token))
+            .map(|author| self.announce(actor, |owner| owner.begin_write(actor, author.token)))
             .transpose()?;
         self.commit_announced(actor, write, announced).await
     }
 
-    /// Notifies the mailbox of a write under this token, if the token may write.
+    /// Notifies the actor's mailbox of a write, if `begin` allows it.
     fn announce(
         self: &Arc<Self>,
         actor: &ActorKey,
-        token: FencingToken,
+        begin: impl FnOnce(&mut EpochOwner) -> Result<(), WriteRefusal>,
     ) -> Result<AnnouncedWrite, Error> {
-        let mut table = self.scheduler.table();
-        if table.phase != HandoverPhase::Serving {
-            return Err(Error::NotServing(self.partition.id()));
-        }
-        if token.epoch != self.lease.epoch() {
-            // After `Fenced`, the host sends the write again only if it has the new token already.
-            // While that token is on its way, `NotServing` makes the router retry instead.
-            let awaits_token = table.unrenewed.contains(actor);
-            return Err(if awaits_token {
-                Error::NotServing(self.partition.id())
-            } else {
-                Error::Fenced
-            });
-        }
-        if !table.mailboxes.may_write(actor, token.activation) {
-            return Err(Error::Fenced);
-        }
-
-        table.mailboxes.begin_write(actor)?;
+        self.scheduler.begin_write(begin)?;
         Ok(AnnouncedWrite {
             writes: self.clone(),
             actor: actor.clone(),
@@ -264,12 +247,11 @@ impl OwnerWrites {
         turn: impl Future<Output = Result<(), Error>>,
         op: ActorOp,
     ) -> Result<(), Error> {
-        self.scheduler.table().mailboxes.begin_write(actor)?;
-        let announced = AnnouncedWrite {
-            writes: self.clone(),
-            actor: actor.clone(),
-            resolved: false,
-        };
+        // This belongs to the end of the turn, which a hand-over waits for.
+        let announced = self.announce(actor, |owner| {
+            let begun = owner.mailboxes.begin_write(actor);
+            begun.map_err(WriteRefusal::Mailbox)
+        })?;
 
         let mut result = turn.await;
         if result.is_ok() {
@@ -293,22 +275,7 @@ impl OwnerWrites {
         actor: &ActorKey,
         write: StateWrite,
     ) -> Result<(), Error> {
-        {
-            let mut table = self.scheduler.table();
-            if table.phase != HandoverPhase::Serving {
-                return Err(Error::NotServing(self.partition.id()));
-            }
-            if table.mailboxes.activation_number(actor).is_some() {
-                return Err(Error::Fenced);
-            }
-            table.mailboxes.begin_write(actor)?;
-        }
-
-        let announced = AnnouncedWrite {
-            writes: self.clone(),
-            actor: actor.clone(),
-            resolved: false,
-        };
+        let announced = self.announce(actor, |owner| owner.begin_write_if_inactive(actor))?;
         self.commit_announced(actor, write, Some(announced)).await
     }
 
@@ -457,11 +424,10 @@ impl OwnerWrites {
     }
 
     fn report_write_outcome(&self, actor: &ActorKey, outcome: WriteOutcome) {
-        let effects =
-            self.scheduler
-                .table()
-                .mailboxes
-                .resolve_write(clock::monotonic(), actor, outcome);
+        let now = clock::monotonic();
+        let effects = self
+            .scheduler
+            .report(|owner| owner.mailboxes.resolve_write(now, actor, outcome));
         self.scheduler.run_effects(effects);
         self.settled.notify_waiters();
     }
@@ -472,6 +438,7 @@ impl OwnerWrites {
     pub async fn end_writes(&self, actor: &ActorKey, activation: Activation) {
         self.scheduler
             .table()
+            .owner
             .mailboxes
             .close_writes(actor, activation);
 
@@ -479,7 +446,13 @@ impl OwnerWrites {
             let settled = self.settled.notified();
             tokio::pin!(settled);
             settled.as_mut().enable();
-            if !self.scheduler.table().mailboxes.has_unresolved_write(actor) {
+            if !self
+                .scheduler
+                .table()
+                .owner
+                .mailboxes
+                .has_unresolved_write(actor)
+            {
                 return;
             }
             settled.await;

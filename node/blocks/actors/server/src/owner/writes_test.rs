@@ -32,7 +32,13 @@ async fn with_felix() -> (Stage, FencingToken) {
     let mut call = stage.call("felix");
     stage.next_app_request(&mut call).await.respond();
     with_timeout(call).await.expect("an answer");
-    let token = stage.owner.scheduler.table().mailboxes.token(Activation(1));
+    let token = stage
+        .owner
+        .scheduler
+        .table()
+        .owner
+        .mailboxes
+        .token(Activation(1));
     (stage, token)
 }
 

@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use callboard_actors_core::fence::ExpiredHosts;
 use callboard_actors_core::mailbox::{ActivationStatus, TurnEnd, TurnKind};
+use callboard_actors_core::owner::TurnOrigin;
 use callboard_machine::partition::{ActorCommand, ActorOp};
 use callboard_proto::calls as wire;
 use callboard_proto::calls::{handed_turn, turn_outcome};
@@ -15,8 +16,7 @@ use callboard_types::{Activation, ActorKey, ClusterId, Epoch, NodeId, PartitionI
 
 use super::convert::{self, InvalidMessage, require};
 use super::handover::{
-    HandedGate, HandedTurn, HandedWrite, HandoverNotice, HeldWrites, StoreHandover, TurnOrigin,
-    TurnOutcome,
+    HandedGate, HandedTurn, HandedWrite, HandoverNotice, HeldWrites, StoreHandover, TurnOutcome,
 };
 
 /// Encodes the notice for the next owner of the partition.

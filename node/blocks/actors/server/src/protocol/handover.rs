@@ -8,64 +8,21 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use callboard_actors_core::deadlock::LiveCall;
-use callboard_actors_core::fence::ExpiredHosts;
 use callboard_actors_core::handlers::WriteOrigin;
 use callboard_actors_core::lease_wait::OwnershipChange;
-use callboard_actors_core::mailbox::{ActivationStatus, TurnEnd, TurnKind};
+use callboard_actors_core::mailbox::TurnEnd;
+use callboard_actors_core::owner;
 use callboard_dapr::actor_config::ActorTypeConfig;
 use callboard_machine::partition::ActorOp;
-use callboard_types::{
-    ActorKey, AncestorEpoch, Epoch, FencingToken, NodeId, PartitionId, ReentrancyId, Timestamp,
-};
+use callboard_types::{AncestorEpoch, Epoch, PartitionId, Timestamp};
 
 /// Namespace and actor type.
 pub type TypeKey = (Arc<str>, Arc<str>);
 
 /// A former owner's notice to the next one about the end of its epoch.
-#[derive(Debug, Clone, PartialEq)]
-pub struct HandoverNotice {
-    /// The epoch that ends. Only the owner of the very next epoch uses the notice.
-    pub epoch: Epoch,
-    /// Hosts that hold no lease of this epoch, so that the next owner need not wait for them.
-    pub expired: ExpiredHosts,
-    /// The turns whose requests are still running in apps.
-    pub turns: Vec<HandedTurn>,
-}
-
-/// One running call of a turn, as the next owner gets it. A reentrant turn may have several.
-#[derive(Debug, Clone, PartialEq)]
-pub struct HandedTurn {
-    /// The actor whose lock it holds.
-    pub actor: ActorKey,
-    /// The kind of the turn, never [`TurnKind::Exclusive`].
-    pub kind: TurnKind,
-    /// The reentrancy chain whose calls may join the turn.
-    pub chain: Option<ReentrancyId>,
-    /// The node whose app runs it.
-    pub host: NodeId,
-    /// The token that the instance has at that host.
-    pub token: FencingToken,
-    /// The lifecycle status of the activation.
-    pub status: ActivationStatus,
-    /// The node that has dispatched the turn. `None` for a deactivation: it has no caller, and the
-    /// next owner sends its own request to the host.
-    pub origin: Option<TurnOrigin>,
-    /// The turn's output gate, or `None` if each of its writes commits by itself.
-    pub gate: Option<HandedGate>,
-    /// The description of the turn for operators and for deadlock detection.
-    pub description: Option<Box<LiveCall>>,
-}
-
-/// The node that has dispatched a turn. It gets the app's response, and has the connection to the
-/// caller.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TurnOrigin {
-    /// The dispatching node, which stays the same through all further handovers.
-    pub node: NodeId,
-    /// Names the turn at that node.
-    pub number: u64,
-}
+pub type HandoverNotice = owner::HandoverNotice<HandedGate>;
+/// One running call of a turn in a [`HandoverNotice`].
+pub type HandedTurn = owner::HandedTurn<HandedGate>;
 
 /// The output gate of a handed turn. The writes of earlier turns are durable.
 #[derive(Debug, Clone, PartialEq)]
