@@ -111,22 +111,20 @@ impl Shop {
             .collect()
     }
 
-    /// Waits until other nodes own all partitions.
-    async fn until_without_owner(&self, index: usize) {
+    /// Waits until other nodes own all partitions, and returns the owners.
+    async fn until_without_owner(&self, index: usize) -> Vec<Value> {
         let name = self.cluster.node(index).app_id();
         let has_left = async || {
-            self.owners()
-                .await
-                .iter()
-                .all(|owner| !owner.is_null() && owner != name)
-                .then_some(())
+            let owners = self.owners().await;
+            let is_other = |owner: &Value| !owner.is_null() && owner != name;
+            owners.iter().all(is_other).then_some(owners)
         };
         eventually(
             MOVED,
             "the partitions have moved with their turns",
             has_left,
         )
-        .await;
+        .await
     }
 
     /// Other actors are served while the orders still run. Then the orders go on, and each has all
@@ -360,9 +358,7 @@ async fn callers_learn_from_the_fail_over_that_the_next_owner_of_their_turns_has
         let before = shop.owners().await;
         let running = shop.begin_orders("place", None).await;
         shop.cluster.node(0).terminate();
-        shop.until_without_owner(0).await;
-
-        let after = shop.owners().await;
+        let after = shop.until_without_owner(0).await;
         let successor_of = |id: &String| {
             let partition = partition_of(id, before.len() as u32).0 as usize;
             (before[partition] == "app-0").then(|| after[partition].clone())

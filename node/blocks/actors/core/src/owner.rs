@@ -2,7 +2,12 @@
 //!
 //! One node at a time owns a partition. It runs the turns of the partition's actors in the apps of
 //! *hosts*, and commits their writes to the partition's log. Each time that a node becomes the
-//! owner, it claims the next *epoch* in that log. The log and the hosts then refuse older epochs.
+//! owner, it claims the next *epoch* in that log. The log and the hosts then refuse older epochs. The
+//! *owner lease* proves for a short time that no later epoch exists. A *host lease* lets a host run
+//! the owner's turns.
+//!
+//! An *activation* is the time in which an actor has an *instance*, an object in one app. Its fencing
+//! token names the epoch and the activation.
 //!
 //! Each method of [`Owner`] is an event. It changes the state, and returns what the *driver*, the
 //! server code with the clock and the sockets, has to do. `model_test` drives it through every order
@@ -13,11 +18,13 @@
 //! 1. [`Owner::admit`] gives a call the lock of its actor, or queues it.
 //! 2. [`Mailboxes::dispatch`] issues the fencing token, with which the driver sends the request to
 //!    the host.
-//! 3. The app writes. Each write commits by itself, after [`Owner::begin_write`]. Or it is buffered
-//!    in the actor's [output gate](crate::output_gate), after [`Owner::begin_commit`].
+//! 3. The app writes. By default each write goes to the log at once ([`Owner::begin_write`]). In a
+//!    turn that must commit as a whole, it is buffered in the activation's
+//!    [output gate](crate::output_gate) instead ([`Owner::begin_commit`]).
 //! 4. The app responds. [`Owner::begin_end`] says which owner ends the turn.
-//! 5. [`Owner::finish`] frees the lock, and starts the next call.
-//! 6. The driver waits until the turn's writes are durable, checks its lease, releases the response,
+//! 5. The driver proposes the buffered writes, and [`Owner::finish`] frees the lock. The next turn
+//!    may start already, because it reads through the gate and commits behind this one.
+//! 6. The driver waits until the writes are durable, checks the owner lease, releases the response,
 //!    and reports [`Owner::end_commit`].
 //!
 //! # A hand-over
@@ -25,7 +32,7 @@
 //! When the partition moves from node A to node B, its running turns continue.
 //!
 //! 1. A waits for its jobs, the work without a turn, while turns continue ([`Owner::pause_jobs`]).
-//! 2. A waits for a moment without a commit, and ends its epoch ([`Handover`]). Its *notice* gives
+//! 2. A waits for the writes under way, and ends its epoch ([`Handover`]). Its *notice* gives
 //!    the lock and the buffered writes of each running turn to B. A stays the *origin* of these
 //!    turns: it has their callers, and gets the responses of the apps ([`Origin`]).
 //! 3. B claims the next epoch, and *inherits* the turns ([`Takeover`]).
@@ -38,7 +45,8 @@
 //! # Invariants
 //!
 //! - Exactly one owner ends a turn: the one that has its lock when the app has responded.
-//! - An epoch is handed over only while no commit is in flight, and takes no write afterwards.
+//! - An epoch is handed over only while no write and no end of a turn is under way. It takes no write
+//!   afterwards.
 //! - A write needs a token of this epoch, and of the actor's current activation.
 
 mod handover;

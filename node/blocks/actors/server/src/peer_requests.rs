@@ -152,6 +152,7 @@ async fn handle_seal(
         .owner_cache()
         .update(seal.partition, seal.epoch, from.node);
 
+    // If this node has missed a split, turns of the other half get an unknown outcome, too.
     let range = actors.partitions().map().range(seal.partition);
     actors.owners().handed_turns().on_seal(range, &seal);
     Ok(host.seal(from.node, &seal))

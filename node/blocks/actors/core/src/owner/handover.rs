@@ -4,12 +4,13 @@
 //! ends in one event. Before it, this owner ends each turn and takes each write. After it, this
 //! owner does neither, and the notice has every turn that may be in an app.
 //!
-//! Two things cannot be handed over: a write from outside the app, and buffered writes that do not
-//! fit into the notice. While one of them lasts, the owner takes turns at pausing and at serving
-//! calls, because it may need one of these calls in order to end. At the deadline, it is given up.
+//! Three things cannot be handed over: an exclusive turn (a delete or an import), a turn whose host
+//! has not confirmed its token, and buffered writes that do not fit into the notice. While one of
+//! them lasts, the owner alternates between pausing and serving calls, because it may need one of
+//! these calls in order to end. At the deadline, it is given up.
 //!
 //! ```text
-//!   Serving --> Paused --> Settling --no commit in flight--> the notice
+//!   Resumed --> Paused --> Settling --no commit in flight--> the notice
 //!      ^                      |
 //!      +--cannot hand over----+
 //! ```
@@ -26,9 +27,9 @@ use crate::mailbox::{MailboxEffect, RunningEntry, TurnId, TurnKind};
 /// The minimum wait for the commits in flight, even after the deadline.
 const MIN_SETTLE_TIME: Duration = Duration::from_millis(100);
 /// How long calls are paused, and then served, after two attempts have failed. The time doubles up
-/// to `MAX_PAUSE`.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const MAX_PAUSE: Duration = Duration::from_millis(1_600);
+/// to `MAX_PERIOD`.
+const FIRST_PERIOD: Duration = Duration::from_millis(50);
+const MAX_PERIOD: Duration = Duration::from_millis(1_600);
 
 /// What a hand-over needs from its driver at the moment when the epoch ends.
 pub trait HandoverDriver {
@@ -76,14 +77,14 @@ pub struct Handover {
     stage: Stage,
     /// When the stage ends.
     until: Instant,
-    /// The length of the stages `Paused` and `Serving` in this attempt.
-    pause: Duration,
+    /// The length of the stages `Paused` and `Resumed` in this attempt.
+    period: Duration,
     backoff: Backoff,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum Stage {
-    Serving,
+    Resumed,
     /// No turn starts. Running turns write and end.
     Paused,
     /// No write begins, either.
@@ -97,10 +98,10 @@ impl Handover {
     pub fn new(deadline: Instant) -> Self {
         Self {
             deadline,
-            stage: Stage::Serving,
+            stage: Stage::Resumed,
             until: Instant::ZERO,
-            pause: Duration::ZERO,
-            backoff: Backoff::new(FIRST_PAUSE, MAX_PAUSE),
+            period: Duration::ZERO,
+            backoff: Backoff::new(FIRST_PERIOD, MAX_PERIOD),
         }
     }
 
@@ -119,11 +120,11 @@ impl Handover {
         let mut effects = Vec::new();
         loop {
             let is_due = now >= self.until;
-            let pause_end = now.saturating_add(self.pause).min(self.deadline);
+            let period_end = now.saturating_add(self.period).min(self.deadline);
             match self.stage {
-                Stage::Serving if is_due => {
+                Stage::Resumed if is_due => {
                     owner.mailboxes.quiesce();
-                    (self.stage, self.until) = (Stage::Paused, pause_end);
+                    (self.stage, self.until) = (Stage::Paused, period_end);
                 }
                 Stage::Paused if is_due => {
                     owner.phase = Phase::Settling;
@@ -140,12 +141,12 @@ impl Handover {
                     }
 
                     effects = owner.resume(now);
-                    (self.stage, self.until) = (Stage::Serving, pause_end);
-                    self.pause = self.backoff.next_delay();
+                    (self.stage, self.until) = (Stage::Resumed, period_end);
+                    self.period = self.backoff.next_delay();
                     // The driver must know of the calls that have started before the epoch ends.
                     break;
                 }
-                Stage::Serving | Stage::Paused | Stage::Settling { .. } => break,
+                Stage::Resumed | Stage::Paused | Stage::Settling { .. } => break,
             }
         }
 
@@ -167,6 +168,10 @@ impl<R> Owner<R> {
         driver: &D,
         may_give_up: bool,
     ) -> Option<ListedTurns<D::Gate>> {
+        if self.is_renewing_tokens() && !may_give_up {
+            return None;
+        }
+
         let mut turns = Vec::new();
         let mut bytes = 0;
         for entry in self.mailboxes.running() {

@@ -8,6 +8,9 @@
 //!
 //! Each turn adds its call to the set that its instance has cached, and writes the whole set. So a
 //! stale instance, or a write out of order, removes an acknowledged call from the log.
+//!
+//! The model has no second host, no split, no reentrancy and no deadline of a hand-over. The
+//! simulation has them.
 
 mod host_driver;
 mod owner_driver;

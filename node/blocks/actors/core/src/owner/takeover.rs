@@ -108,12 +108,13 @@ pub struct Takeover<G> {
 enum Stage {
     Sealing {
         unanswered: BTreeSet<NodeId>,
-        /// The earliest end of this stage if all hosts respond.
+        /// The end of this stage if all hosts respond. After a fail-over that is not at once: the former
+        /// owner may have given leases to hosts that this node does not know.
         earliest_end: Instant,
         /// When it ends if some do not.
         latest_end: Instant,
     },
-    /// These hosts have been sent their tokens.
+    /// These hosts have been sent their tokens, of which those of running turns are kept here.
     Renewing(BTreeMap<NodeId, TokenRenewals>),
     Done,
 }
@@ -216,17 +217,19 @@ impl<G> Takeover<G> {
 
         if self.timeout().is_some_and(|timeout| timeout <= now) {
             let renewals = self.inherit(now, owner, &config);
-            let (reachable, silent): (BTreeMap<_, _>, BTreeMap<_, _>) = renewals
-                .into_iter()
-                .partition(|(host, _)| self.reports.iter().any(|(other, _)| other == host));
-
-            for (host, renewals) in silent {
-                effects.extend(owner.postpone_renewals(host, renewals));
+            let mut sent = BTreeMap::new();
+            for (host, renewals) in renewals {
+                // An idle activation without a token is opened again by its next turn.
+                let of_turns = renewals.iter().filter(|(_, renewal)| renewal.is_in_turn);
+                let of_turns = of_turns.cloned().collect();
+                if self.reports.iter().any(|(other, _)| *other == host) {
+                    sent.insert(host, of_turns);
+                    effects.push(TakeoverEffect::RenewTokens(host, renewals));
+                } else {
+                    effects.extend(owner.postpone_renewals(host, of_turns));
+                }
             }
-            for (host, renewals) in &reachable {
-                effects.push(TakeoverEffect::RenewTokens(*host, renewals.clone()));
-            }
-            self.stage = Stage::Renewing(reachable);
+            self.stage = Stage::Renewing(sent);
         }
 
         if matches!(&self.stage, Stage::Renewing(sent) if sent.is_empty()) {
@@ -369,14 +372,12 @@ impl<R> Owner<R> {
         })
     }
 
-    /// Serves without a slow host's confirmation, so that other actors need not wait for it. Only
-    /// running turns need their tokens: an idle activation is opened again by its next turn.
+    /// Serves without a slow host's confirmation, so that other actors need not wait for it.
     fn postpone_renewals<G>(
         &mut self,
         host: NodeId,
-        mut renewals: TokenRenewals,
+        renewals: TokenRenewals,
     ) -> Option<TakeoverEffect<G>> {
-        renewals.retain(|(_, renewal)| renewal.is_in_turn);
         for (actor, renewal) in &renewals {
             self.unrenewed.insert(actor.clone());
             // The token may arrive after the end of its activation. No later owner may take that

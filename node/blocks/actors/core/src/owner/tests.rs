@@ -244,6 +244,22 @@ fn turns_of_the_former_epoch_keep_their_actors_busy_even_if_the_mailboxes_are_fu
 }
 
 #[test]
+fn a_turn_whose_host_lacks_its_token_moves_on_only_at_the_deadline() {
+    let mut former = new_owner(HOST, 1, 9);
+    start(&mut former, "felix", RequestKind::Call);
+    let mut owner = new_owner(NODE, 2, 9);
+    let mut takeover = begin_takeover(&owner, hand_over(&mut former, 0).1);
+    for event in [sealed(NODE, &[]), TakeoverEvent::Timeout] {
+        handle(&mut takeover, &mut owner, millis(700), event);
+    }
+
+    let old_token = former.mailboxes.token(Activation(1));
+    let refused = owner.begin_write(&cat("felix"), old_token);
+    assert_eq!(refused, Err(WriteRefusal::Moving));
+    assert_eq!(hand_over(&mut owner, 0).0, millis(1_000));
+}
+
+#[test]
 fn a_late_notice_does_not_replace_a_newer_one() {
     let notice = |epoch| HandoverNotice::<()> {
         epoch: Epoch(epoch),

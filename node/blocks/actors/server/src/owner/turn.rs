@@ -546,7 +546,7 @@ impl TurnRunner {
     /// events are not recorded, because they are delivered again.
     fn report_cut(&self, turn: &ActorTurn) {
         tracing::info!(actor = %turn.actor, "a turn is cut off: it has outlasted its drain time, \
-             or the stop of its app or a node");
+             the stop of its app or a node, or the owner that had inherited it");
 
         if turn.kind == RequestKind::Call && turn.event.is_none() {
             let actor_type = &*turn.actor.actor_type;
@@ -555,7 +555,7 @@ impl TurnRunner {
                  in part; the last was of {actor_type}/{}",
                 turn.actor.actor_id
             );
-            let advice = "let apps and nodes that stop wait longer, and check \
+            let advice = "unless a node has failed, let apps and nodes that stop wait longer, and check \
                           drainOngoingCallTimeout and drainRebalancedActors";
             self.tasks.problems().record(
                 Problem::new(TURNS_CUT, summary, advice).with_subject(actor_type),
