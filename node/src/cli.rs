@@ -7,7 +7,7 @@
 //! `--check` also for wrong files), otherwise the app's exit code.
 //!
 //! - Parsing: `command` and `flags`.
-//! - Settings: `resolve` builds them with `flag_reader`, `app_id`, `home` and the `*_flags`
+//! - Settings: `resolve` builds them with `flag_reader`, `names`, `app_id`, `home` and the `*_flags`
 //!   modules; `startup` takes the directory and the ports.
 //! - Help and errors: `help`, `command_groups`, `markdown`, `report` and `usage_errors`.
 //! - The log: `logging`, `dapr_lines` (Dapr's format), and `log_plan` and `logs` (the files of
@@ -35,6 +35,7 @@ mod log_plan;
 mod logging;
 mod logs;
 mod markdown;
+mod names;
 mod new_project;
 mod port_flags;
 mod registry_flags;

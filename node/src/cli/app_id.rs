@@ -16,7 +16,8 @@ use callboard_config::WITHOUT_APP;
 use callboard_os::app_process::AppCommand;
 use callboard_os::program_name::ProgramName;
 
-use super::flag_reader::{FlagReader, MAX_NAME_BYTES, path_safe};
+use super::flag_reader::FlagReader;
+use super::names::{MAX_NAME_BYTES, path_safe};
 
 /// The maximum number of characters that an id takes from the directory's name.
 const MAX_DIRECTORY_CHARS: usize = 40;

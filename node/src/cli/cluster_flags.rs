@@ -16,8 +16,7 @@ use super::enrolment_flags;
 use super::flag_reader::{FlagReader, addresses};
 use super::flags::NodeFlags;
 use super::flags::values::without_brackets;
-/// The longest host name that a resolver accepts.
-const MAX_HOST_LEN: usize = 253;
+use super::names::is_host;
 /// Where the kubelet puts the token of the pod's service account.
 pub const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
@@ -144,13 +143,6 @@ pub fn peer_listen(flags: &NodeFlags, apis: &[IpAddr], advertise: Option<&str>) 
 pub fn names_other_machine(join: &[String]) -> bool {
     let mut hosts = join.iter().filter_map(|address| address.rsplit_once(':'));
     hosts.any(|(host, _port)| !is_loopback_host(host))
-}
-
-/// Whether this is an IP address or could be a host name.
-pub fn is_host(text: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    text.parse::<IpAddr>().is_ok()
-        || (!text.is_empty() && text.len() <= MAX_HOST_LEN && text.chars().all(plain))
 }
 
 /// Whether this is a loopback address or `localhost`.

@@ -15,9 +15,6 @@ use super::flags::values::ListenAddress;
 use super::flags::{FlagValues, NodeFlags};
 use super::usage_errors::UsageErrors;
 
-/// The maximum length of a name in bytes. Names are part of paths and records.
-pub const MAX_NAME_BYTES: usize = 128;
-
 /// One command line, and what has been found in it.
 pub struct FlagReader<'a> {
     /// The valid values. A flag with a blank or an invalid value is absent here.
@@ -118,18 +115,4 @@ pub fn addresses(values: &[ListenAddress]) -> Option<Vec<IpAddr>> {
 /// Returns the number if it is above 0. In Dapr's command lines, all others stand for the default.
 pub fn positive<T: TryFrom<i64>>(number: Option<i64>) -> Option<T> {
     number.filter(|number| *number > 0)?.try_into().ok()
-}
-
-/// Replaces the characters of `name` that the name of a directory should not have.
-pub fn path_safe(name: &str) -> String {
-    let safe = |(index, c): (usize, char)| match c {
-        c if c.is_ascii_alphanumeric() || c == '-' || c == '_' => c,
-        '.' if index > 0 => '.',
-        _ => '_',
-    };
-    name.chars()
-        .take(MAX_NAME_BYTES)
-        .enumerate()
-        .map(safe)
-        .collect()
 }

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 use callboard_os::app_process::{AppOutput, LineOutput};
 
-use super::flag_reader::path_safe;
 use super::log_plan::LogDestination;
 use super::logging::LogLabel;
+use super::names::path_safe;
 use super::resolve::NodeLaunch;
 
 /// Creates the log directory and makes `launch` write there. `now` is in seconds since 1970.

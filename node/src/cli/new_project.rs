@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use callboard_os::shell::quote;
 use clap::{Args, ValueEnum};
 
-use super::flag_reader::MAX_NAME_BYTES;
+use super::names::MAX_NAME_BYTES;
 use super::usage_errors::UsageErrors;
 
 /// The name of the app in the templates.

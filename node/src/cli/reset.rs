@@ -15,7 +15,7 @@ use callboard_os::env::{ProcessEnv, TEST_DIR};
 use callboard_util::human;
 use clap::Args;
 
-use super::flag_reader::path_safe;
+use super::names::path_safe;
 use super::run_file;
 
 const CLUSTER_VARIABLE: &str = "CALLBOARD_CLUSTER";

@@ -15,10 +15,9 @@ use callboard_util::parse::duration::parse_go_duration;
 use callboard_util::parse::quantity;
 use ipnet::IpNet;
 
-use crate::cli::cluster_flags::is_host;
-use crate::cli::flag_reader::{MAX_NAME_BYTES, path_safe};
 use crate::cli::log_plan::LogDestination;
 use crate::cli::logging::{LogFormat, LogLevel};
+use crate::cli::names::{MAX_NAME_BYTES, is_host, path_safe};
 
 type Parsed<T> = Result<T, String>;
 
