@@ -68,7 +68,7 @@ pub use self::handover::{Handover, HandoverDriver, HandoverProgress};
 pub use self::notice::{HandedTurn, HandoverNotice, NoticeInbox, TurnOrigin};
 pub use self::origin::Origin;
 pub use self::takeover::{
-    InheritedCall, KnownHosts, Takeover, TakeoverEffect, TakeoverEvent, TokenRenewals,
+    InheritedCall, PossibleHosts, Takeover, TakeoverEffect, TakeoverEvent, TokenRenewals,
 };
 use crate::fence::HostLeases;
 use crate::lease_wait::OwnershipChange;

@@ -74,7 +74,7 @@ pub enum HandoverProgress<G> {
 #[derive(Debug, Clone)]
 pub struct Handover {
     deadline: Instant,
-    stage: Stage,
+    stage: HandoverStage,
     /// When the stage ends.
     until: Instant,
     /// The length of the stages `Paused` and `Resumed` in this attempt.
@@ -83,7 +83,7 @@ pub struct Handover {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Stage {
+enum HandoverStage {
     Resumed,
     /// No turn starts. Running turns write and end.
     Paused,
@@ -98,7 +98,7 @@ impl Handover {
     pub fn new(deadline: Instant) -> Self {
         Self {
             deadline,
-            stage: Stage::Resumed,
+            stage: HandoverStage::Resumed,
             until: Instant::ZERO,
             period: Duration::ZERO,
             backoff: Backoff::new(FIRST_PERIOD, MAX_PERIOD),
@@ -122,17 +122,17 @@ impl Handover {
             let is_due = now >= self.until;
             let period_end = now.saturating_add(self.period).min(self.deadline);
             match self.stage {
-                Stage::Resumed if is_due => {
+                HandoverStage::Resumed if is_due => {
                     owner.mailboxes.quiesce();
-                    (self.stage, self.until) = (Stage::Paused, period_end);
+                    (self.stage, self.until) = (HandoverStage::Paused, period_end);
                 }
-                Stage::Paused if is_due => {
+                HandoverStage::Paused if is_due => {
                     owner.phase = Phase::Settling;
                     let is_last_attempt = now >= self.deadline;
-                    self.stage = Stage::Settling { is_last_attempt };
+                    self.stage = HandoverStage::Settling { is_last_attempt };
                     self.until = self.deadline.max(now.saturating_add(MIN_SETTLE_TIME));
                 }
-                Stage::Settling { is_last_attempt } if is_settled || is_due => {
+                HandoverStage::Settling { is_last_attempt } if is_settled || is_due => {
                     if is_settled && let Some(turns) = owner.list_turns(driver, is_last_attempt) {
                         return HandoverProgress::Ended(owner.hand_over(now, turns, driver));
                     }
@@ -141,12 +141,14 @@ impl Handover {
                     }
 
                     effects = owner.resume(now);
-                    (self.stage, self.until) = (Stage::Resumed, period_end);
+                    (self.stage, self.until) = (HandoverStage::Resumed, period_end);
                     self.period = self.backoff.next_delay();
                     // The driver must know of the calls that have started before the epoch ends.
                     break;
                 }
-                Stage::Resumed | Stage::Paused | Stage::Settling { .. } => break,
+                HandoverStage::Resumed | HandoverStage::Paused | HandoverStage::Settling { .. } => {
+                    break;
+                }
             }
         }
 

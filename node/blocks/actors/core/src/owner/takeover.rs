@@ -25,7 +25,7 @@ pub type TokenRenewals = Vec<(ActorKey, TokenRenewal)>;
 
 /// The nodes that may host actors, beside the owner itself.
 #[derive(Debug, Clone)]
-pub struct KnownHosts {
+pub struct PossibleHosts {
     /// The other nodes of the cluster, as far as this node knows them.
     pub others: BTreeSet<NodeId>,
     /// Whether there certainly is no other node.
@@ -99,13 +99,13 @@ pub struct Takeover<G> {
     change: OwnershipChange,
     notice: Option<HandoverNotice<G>>,
     reports: Vec<(NodeId, SealReport)>,
-    stage: Stage,
+    stage: TakeoverStage,
     /// The effects that continue the inherited turns, once their hosts have the tokens.
     continuations: Vec<TakeoverEffect<G>>,
 }
 
 #[derive(Debug, Clone)]
-enum Stage {
+enum TakeoverStage {
     Sealing {
         unanswered: BTreeSet<NodeId>,
         /// The end of this stage if all hosts respond. After a fail-over that is not at once: the former
@@ -126,7 +126,7 @@ impl<G> Takeover<G> {
         owner: &Owner<R>,
         range: HashRange,
         notice: Option<HandoverNotice<G>>,
-        hosts: KnownHosts,
+        hosts: PossibleHosts,
     ) -> (Self, Vec<TakeoverEffect<G>>) {
         let handed_over = notice.as_ref().map(|notice| notice.epoch);
         let change = OwnershipChange::for_claim(owner.epoch, handed_over);
@@ -153,7 +153,7 @@ impl<G> Takeover<G> {
             change,
             notice,
             reports: Vec::new(),
-            stage: Stage::Sealing {
+            stage: TakeoverStage::Sealing {
                 unanswered: awaited,
                 earliest_end: change.leases_end(now, &owner.host_leases, hosts.is_only_node),
                 latest_end: owner.host_leases.previous_leases_end(),
@@ -170,7 +170,7 @@ impl<G> Takeover<G> {
 
     /// When to report [`TakeoverEvent::Timeout`], if no other event comes first.
     pub fn timeout(&self) -> Option<Instant> {
-        let Stage::Sealing {
+        let TakeoverStage::Sealing {
             unanswered,
             earliest_end,
             latest_end,
@@ -196,7 +196,10 @@ impl<G> Takeover<G> {
     ) -> Vec<TakeoverEffect<G>> {
         let mut effects = Vec::new();
         match (&mut self.stage, event) {
-            (Stage::Sealing { unanswered, .. }, TakeoverEvent::Sealed(host, mut report)) => {
+            (
+                TakeoverStage::Sealing { unanswered, .. },
+                TakeoverEvent::Sealed(host, mut report),
+            ) => {
                 let range = self.range;
                 report.activations.retain(|it| range.contains(&it.actor));
                 report.running.retain(|it| range.contains(&it.actor));
@@ -206,7 +209,7 @@ impl<G> Takeover<G> {
                     return effects;
                 }
             }
-            (Stage::Renewing(sent), TakeoverEvent::Renewed { host, is_confirmed }) => {
+            (TakeoverStage::Renewing(sent), TakeoverEvent::Renewed { host, is_confirmed }) => {
                 if let Some(renewals) = sent.remove(&host).filter(|_| !is_confirmed) {
                     effects.extend(owner.postpone_renewals(host, renewals));
                 }
@@ -229,14 +232,14 @@ impl<G> Takeover<G> {
                     effects.extend(owner.postpone_renewals(host, of_turns));
                 }
             }
-            self.stage = Stage::Renewing(sent);
+            self.stage = TakeoverStage::Renewing(sent);
         }
 
-        if matches!(&self.stage, Stage::Renewing(sent) if sent.is_empty()) {
+        if matches!(&self.stage, TakeoverStage::Renewing(sent) if sent.is_empty()) {
             effects.append(&mut self.continuations);
             effects.extend(self.block_busy_actors(owner));
             effects.push(TakeoverEffect::Serve);
-            self.stage = Stage::Done;
+            self.stage = TakeoverStage::Done;
         }
         effects
     }

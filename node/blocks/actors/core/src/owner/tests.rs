@@ -109,7 +109,7 @@ fn hand_over(owner: &mut Owner<u64>, bytes: usize) -> (Instant, Option<HandoverN
 }
 
 fn begin_takeover(owner: &Owner<u64>, notice: Option<HandoverNotice<usize>>) -> Takeover<usize> {
-    let hosts = KnownHosts {
+    let hosts = PossibleHosts {
         others: [HOST].into(),
         is_only_node: false,
     };

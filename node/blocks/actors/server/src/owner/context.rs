@@ -19,7 +19,7 @@ use super::handed_turns::HandedTurns;
 use super::host_client::HostClient;
 use super::reminder_shares::ReminderShares;
 use crate::known_partitions::KnownPartitions;
-use crate::protocol::handover::HandoverNotice;
+use crate::protocol::handover::{HandedGate, HandoverNotice};
 
 /// What all owners of the node share.
 #[derive(Clone)]
@@ -47,7 +47,7 @@ pub struct OwnerContext {
     /// Hand-over notices, which let an owner continue the work of the previous epoch. They come
     /// from the process that held the store before this one, or from a partition that splits, for
     /// its child. The first owner of each partition takes its notice.
-    pub handovers: Arc<Mutex<BTreeMap<PartitionId, HandoverNotice>>>,
+    pub handovers: Arc<Mutex<BTreeMap<PartitionId, HandoverNotice<HandedGate>>>>,
     /// The turns that this node has dispatched, and that other owners have inherited.
     pub handed_turns: HandedTurns,
     /// Bounds of mailboxes, turns and reminders, and how long requests are retried.

@@ -44,7 +44,7 @@ impl EpochHandover {
 
     /// Ends the epoch, and returns the notice for the next owner. Without one, the next owner begins
     /// as after a failure.
-    pub async fn end_epoch(&self, deadline: Instant) -> Option<HandoverNotice> {
+    pub async fn end_epoch(&self, deadline: Instant) -> Option<HandoverNotice<HandedGate>> {
         let _resume = ResumeOnDrop(&self.scheduler);
         let mut handover = Handover::new(deadline);
         loop {
@@ -95,7 +95,7 @@ impl HandoverDriver for &EpochHandover {
         calls.describe_turn(&entry.actor, entry.turn).map(Box::new)
     }
 
-    fn encoded_size(turn: &HandedTurn) -> usize {
+    fn encoded_size(turn: &HandedTurn<HandedGate>) -> usize {
         let names = [
             &turn.actor.namespace,
             &turn.actor.actor_type,
@@ -116,7 +116,7 @@ impl HandoverDriver for &EpochHandover {
         per_entry + chain + description + writes_size
     }
 
-    fn add_to_origin(&mut self, turn: &HandedTurn) -> Option<(u64, HandedRequest)> {
+    fn add_to_origin(&mut self, turn: &HandedTurn<HandedGate>) -> Option<(u64, HandedRequest)> {
         let cuts = &self.scheduler.cut_activations;
         let request = self.handed.add(&turn.actor, turn.token, cuts)?;
         Some((request.number(), request))

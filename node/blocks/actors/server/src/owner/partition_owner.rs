@@ -80,7 +80,7 @@ pub struct PartitionOwner {
 pub(crate) struct EndedEpoch {
     /// The latest notice that this node knows. The next owner ignores it if another epoch has begun
     /// since.
-    pub notice: Option<HandoverNotice>,
+    pub notice: Option<HandoverNotice<HandedGate>>,
     _claiming: OwnedMutexGuard<()>,
 }
 
@@ -232,7 +232,7 @@ impl PartitionOwner {
         self.partition.range(self.context.partitions.map())
     }
 
-    fn latest_notice(&self) -> Option<HandoverNotice> {
+    fn latest_notice(&self) -> Option<HandoverNotice<HandedGate>> {
         self.notices.lock().latest().cloned()
     }
 
@@ -304,7 +304,7 @@ impl PartitionOwner {
     }
 
     /// Keeps the notice of the former owner for the next claim of this node.
-    pub fn expect_handover(&self, notice: HandoverNotice) {
+    pub fn expect_handover(&self, notice: HandoverNotice<HandedGate>) {
         self.notices.lock().receive(notice);
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use callboard_actors_core::drain::failover_drain_time;
 use callboard_actors_core::fence::ADOPTION_TIMEOUT;
 use callboard_actors_core::owner::{
-    KnownHosts, Takeover, TakeoverEffect, TakeoverEvent, TokenRenewals,
+    PossibleHosts, Takeover, TakeoverEffect, TakeoverEvent, TokenRenewals,
 };
 use callboard_base::clock;
 use callboard_base::tasks::TaskKind;
@@ -24,7 +24,7 @@ use super::scheduler::TurnScheduler;
 use super::state::OwnerState;
 use super::table::mailbox_config;
 use crate::host::OngoingTurns;
-use crate::protocol::handover::{EpochSeal, HandoverNotice};
+use crate::protocol::handover::{EpochSeal, HandedGate, HandoverNotice};
 
 /// The delay before a seal or a token renewal is sent again to a host that did not respond.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -34,12 +34,12 @@ pub(super) async fn take_over(
     context: &OwnerContext,
     partition: &PartitionReplica,
     state: &OwnerState,
-    notice: Option<HandoverNotice>,
+    notice: Option<HandoverNotice<HandedGate>>,
 ) {
     let OwnerContext { hosts, tasks, .. } = context;
     let scheduler = &state.scheduler;
     let range = partition.range(context.partitions.map());
-    let known = KnownHosts {
+    let known = PossibleHosts {
         is_only_node: hosts.is_only_node(),
         others: hosts.other_nodes(),
     };

@@ -20,7 +20,10 @@ use super::handover::{
 };
 
 /// Encodes the notice for the next owner of the partition.
-pub fn encode_notice(partition: PartitionId, notice: &HandoverNotice) -> wire::HandoverNotice {
+pub fn encode_notice(
+    partition: PartitionId,
+    notice: &HandoverNotice<HandedGate>,
+) -> wire::HandoverNotice {
     let left_behind = notice.expired.left_behind.iter();
     wire::HandoverNotice {
         partition: partition.0,
@@ -44,7 +47,7 @@ pub fn encode_notice(partition: PartitionId, notice: &HandoverNotice) -> wire::H
 pub fn decode_notice(
     cluster: ClusterId,
     mut message: wire::HandoverNotice,
-) -> Result<(PartitionId, HandoverNotice), InvalidMessage> {
+) -> Result<(PartitionId, HandoverNotice<HandedGate>), InvalidMessage> {
     let turns = std::mem::take(&mut message.turns)
         .into_iter()
         .map(|turn| decode_turn(cluster, turn));
@@ -53,7 +56,9 @@ pub fn decode_notice(
     Ok((partition, HandoverNotice { turns, ..notice }))
 }
 
-fn decode_notice_without_turns(message: wire::HandoverNotice) -> (PartitionId, HandoverNotice) {
+fn decode_notice_without_turns(
+    message: wire::HandoverNotice,
+) -> (PartitionId, HandoverNotice<HandedGate>) {
     let expired = ExpiredHosts {
         hosts: message.silent.into_iter().map(NodeId).collect(),
         left_behind: message
@@ -109,7 +114,7 @@ pub fn decode_store_handover(message: wire::StoreHandover) -> StoreHandover {
     }
 }
 
-fn encode_turn(turn: &HandedTurn) -> wire::HandedTurn {
+fn encode_turn(turn: &HandedTurn<HandedGate>) -> wire::HandedTurn {
     let kind = match turn.kind {
         TurnKind::Call => handed_turn::Kind::Call,
         TurnKind::Reminder => handed_turn::Kind::Reminder,
@@ -143,7 +148,10 @@ fn encode_turn(turn: &HandedTurn) -> wire::HandedTurn {
     }
 }
 
-fn decode_turn(cluster: ClusterId, turn: wire::HandedTurn) -> Result<HandedTurn, InvalidMessage> {
+fn decode_turn(
+    cluster: ClusterId,
+    turn: wire::HandedTurn,
+) -> Result<HandedTurn<HandedGate>, InvalidMessage> {
     let kind = match turn.kind() {
         handed_turn::Kind::Call => TurnKind::Call,
         handed_turn::Kind::Reminder => TurnKind::Reminder,

@@ -11,18 +11,13 @@ use std::sync::Arc;
 use callboard_actors_core::handlers::WriteOrigin;
 use callboard_actors_core::lease_wait::OwnershipChange;
 use callboard_actors_core::mailbox::TurnEnd;
-use callboard_actors_core::owner;
+pub use callboard_actors_core::owner::{HandedTurn, HandoverNotice};
 use callboard_dapr::actor_config::ActorTypeConfig;
 use callboard_machine::partition::ActorOp;
 use callboard_types::{AncestorEpoch, Epoch, PartitionId, Timestamp};
 
 /// Namespace and actor type.
 pub type TypeKey = (Arc<str>, Arc<str>);
-
-/// A former owner's notice to the next one about the end of its epoch.
-pub type HandoverNotice = owner::HandoverNotice<HandedGate>;
-/// One running call of a turn in a [`HandoverNotice`].
-pub type HandedTurn = owner::HandedTurn<HandedGate>;
 
 /// The output gate of a handed turn. The writes of earlier turns are durable.
 #[derive(Debug, Clone, PartialEq)]
@@ -102,7 +97,7 @@ pub struct EpochSeal {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct StoreHandover {
     /// One notice for each partition that the process owned.
-    pub partitions: BTreeMap<PartitionId, HandoverNotice>,
+    pub partitions: BTreeMap<PartitionId, HandoverNotice<HandedGate>>,
     /// The last known configuration of each actor type. The next owner needs it until it has heard
     /// from the apps.
     pub types: HashMap<TypeKey, ActorTypeConfig>,

@@ -17,8 +17,8 @@ use crate::mailbox::{
 use crate::output_gate::{CommitFate, CommitNumber, GateBatch, GateLimits, OutputGate};
 use crate::owner::tests::{WHOLE_RANGE, admit, cat, new_owner};
 use crate::owner::{
-    HandedTurn, Handover, HandoverDriver, HandoverProgress, KnownHosts, NoticeInbox, Origin, Owner,
-    Takeover, TakeoverEffect, TakeoverEvent, TurnEnding, TurnOrigin, WriteRefusal,
+    HandedTurn, Handover, HandoverDriver, HandoverProgress, NoticeInbox, Origin, Owner,
+    PossibleHosts, Takeover, TakeoverEffect, TakeoverEvent, TurnEnding, TurnOrigin, WriteRefusal,
 };
 
 /// Time stands still, except for the timeout of a take-over.
@@ -472,7 +472,7 @@ impl Cluster {
 
         let epoch = self.claimed;
         let mut driver = EpochDriver::new(node, epoch);
-        let hosts = KnownHosts {
+        let hosts = PossibleHosts {
             others: [NODES[1 - node.0 as usize], HOST].into(),
             is_only_node: false,
         };
