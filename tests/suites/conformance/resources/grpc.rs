@@ -11,6 +11,8 @@ use serde_json::json;
 use tonic::Code;
 
 const ON_INVOKE: &str = "/dapr.proto.runtime.v1.AppCallback/OnInvoke";
+/// A method of the app's own service, with the messages of `OnInvoke`.
+const OWN_METHOD: &str = "/shop.Orders/Invoke";
 
 /// An app that ends each call with the code that the method names, under a policy for `codes` with
 /// two retries.
@@ -21,13 +23,15 @@ async fn node(codes: &str) -> (App, Node) {
             .header("content-type", "application/grpc")
             .header("grpc-status", code)
     };
-    app.on(ON_INVOKE, move |call| async move {
-        let request: InvokeRequest = message(call.body);
-        match request.method.as_str() {
-            "0" => ok_reply(&InvokeResponse::default()),
-            code => ends(code),
-        }
-    });
+    for method in [ON_INVOKE, OWN_METHOD] {
+        app.on(method, move |call| async move {
+            let request: InvokeRequest = message(call.body);
+            match request.method.as_str() {
+                "0" => ok_reply(&InvokeResponse::default()),
+                code => ends(code),
+            }
+        });
+    }
     let matching = json!({"gRPCStatusCodes": codes, "httpStatusCodes": "500-599"});
     let policy =
         json!({"policy": "constant", "duration": "10ms", "maxRetries": 2, "matching": matching});
@@ -57,10 +61,10 @@ fn asks(method: &str) -> InvokeRequest {
     }
 }
 
-/// The final status of a proxied call of `OnInvoke`, and how often the app was called.
+/// The final status of a proxied call, and how often the app was called.
 async fn outcome(app: &App, node: &Node, code: &str) -> (String, usize) {
     app.forget_calls();
-    let response = passed(node, ON_INVOKE)
+    let response = passed(node, OWN_METHOD)
         .body(frame(&asks(code)))
         .send()
         .await
@@ -68,7 +72,7 @@ async fn outcome(app: &App, node: &Node, code: &str) -> (String, usize) {
     // A successful call has its status after its message.
     (
         response.header("grpc-status").unwrap_or("0").to_owned(),
-        app.count(ON_INVOKE),
+        app.count(OWN_METHOD),
     )
 }
 
