@@ -204,6 +204,8 @@ mod tests {
 
         next_beat(PERIOD).await;
         let first = runtime();
+        // Two clocks are read one after the other, so the first sleep may end just before its beat.
+        tokio::time::sleep(PERIOD / 2).await;
         next_beat(PERIOD).await;
 
         assert!((runtime() - first).abs_diff(PERIOD) < Duration::from_secs(60));
