@@ -68,7 +68,7 @@ async fn a_proxy_in_a_wrong_encoding_leaves_its_path_to_no_other_route() {
     let ingress = IngressNode::start(&routes, |setup| setup.app(&app).arg(flag)).await;
 
     ingress.get("/tea").send().await.expect(200);
-    ingress.get("/cafe").send().await.expect(503);
+    ingress.get("/cafe").send().await.expect(404);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -87,10 +87,11 @@ async fn an_environment_file_that_is_empty_for_a_moment_keeps_its_routes() {
 
     let file = ingress.environment_file();
     fs::write(&file, "").unwrap();
-    let problem = eventually(TIMEOUT, "the problem", async || {
+    eventually(TIMEOUT, "the problem", async || {
         ingress.node.find_problem("ingress-degraded").await
-    });
-    assert!(problem.await.to_string().contains("the file is empty"));
+    })
+    .await;
+    ingress.node.wait_log("the file is empty", TIMEOUT).await;
     ingress.get("/shop/a").send().await.expect(200);
 
     let upload = ["proxies", "environment", file.to_str().unwrap()];

@@ -592,7 +592,7 @@ fn all_mistakes_are_reported_together_with_their_flags() {
         "--log-level loud",
         "--dapr-listen-addresses here",
         "--enable-metrics maybe",
-        "--cluster \"../up\"",
+        "--cluster ../up",
     ] {
         assert!(
             found.iter().any(|error| error.starts_with(flag)),
