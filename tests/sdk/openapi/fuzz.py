@@ -106,7 +106,7 @@ def fill():
     ask("PUT", "/cluster/v1/actor/state?type=Cart&id=mary&key=colour", "green")
     ask("POST", f"{mary}/method/add")
     ask("POST", f"{mary}/reminders/daily", {"dueTime": "1h", "period": "R5/PT24H"})
-    ask("POST", f"{mary}/reminders/expire", {"dueTime": "0s"})
+    ask("POST", f"{mary}/reminders/expire", {"dueTime": "0s", "failurePolicy": {"drop": {}}})
     ask("POST", f"{mary}/timers/refresh", {"dueTime": "1h", "period": "1h"})
     ask("POST", "/v1.0-alpha1/jobs/report", {"schedule": "@every 24h", "data": {}})
     ask("POST", "/cluster/v1/workflows?app=shop&name=order&id=mary", "tea")
