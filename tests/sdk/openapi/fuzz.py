@@ -31,9 +31,11 @@ LAST = """SendBackLetters SeekConsumerGroup TerminateWorkflow PurgeWorkflow Chan
     DeleteSetting DeleteKieValue ShareName MoveName FreeName RaiseRevisions BeginRestore RestoreRegistryRows
     RecordRestoreProgress CompleteRestore AbandonRestore SplitPartitions
     RecoverCluster RemoveNode DrainNode LeaveCluster""".split()
-# These need not succeed: they need binary rows, other nodes, mTLS, accounts, a worker, an idle group or a test cluster.
+# These need not succeed: they need binary rows, other nodes, mTLS, accounts, a worker, an idle group, a past event
+# or a test cluster.
 MAY_REFUSE = """ImportActor ImportActors RestoreRegistryRows RecoverCluster RemoveNode DrainNode LeaveCluster RotateKeys
-    CreateEnrolmentToken RevokeProofs SetRootPassword RemoveConsumerGroup RerunWorkflow AdvanceClock""".split()
+    CreateEnrolmentToken RevokeProofs SetRootPassword RemoveConsumerGroup RerunWorkflow AdvanceClock
+    AcknowledgeProblems""".split()
 
 # The values of required parameters. Those that the node chooses are added later.
 NAMES = dict(type="Cart", id="mary", key="colour", method="add", pubsub="events", topic="orders", group="shop")
